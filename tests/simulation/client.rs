@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::BytesMut;
 use verge_broker_core::shard::api::STEERED;
 use verge_model::wire::{POSITION, TOKEN};
+use verge_model::{ClientKey, Principal};
 use verge_mqtt_proto::{
     Ack, AckKind, Connect, ConnectProperties, DecodeLimits, Disconnect, Packet, PacketId,
     ProtocolVersion, Publish, PublishProperties, QoS, ReasonCode, Subscribe, SubscribeFilters,
@@ -127,8 +128,8 @@ impl Client {
             keeps_token_of: 0,
             next_terms: Terms::LASTING,
             terms: Terms::LASTING,
-            station: name.starts_with(crate::warnings::STATION).then(<_>::default),
-            script: name.starts_with(script::SCRIPTED).then(<_>::default),
+            station: name.contains(crate::components::warnings::STATION).then(<_>::default),
+            script: name.contains(script::SCRIPTED).then(<_>::default),
             unwanted: None,
             token: None,
             unread: Vec::new(),
@@ -172,7 +173,7 @@ impl Client {
             is_bridge: false,
             clean_start: self.terms.clean,
             keep_alive_secs: 0,
-            client_id: &self.name,
+            client_id: self.client_id(),
             will,
             username: None,
             password: None,
@@ -209,6 +210,20 @@ impl Client {
             self.subscribe(&mut out);
         }
         out
+    }
+
+    /// A client named `REALM/ID` is mounted under its realm.
+    pub(crate) fn mountpoint(&self) -> Option<&str> {
+        self.name.find('/').map(|at| &self.name[..=at])
+    }
+
+    fn client_id(&self) -> &str {
+        &self.name[self.mountpoint().map_or(0, str::len)..]
+    }
+
+    pub(crate) fn key(&self) -> ClientKey {
+        let principal = Principal::text("", None, self.mountpoint());
+        ClientKey { principal, client_id: self.client_id().into() }
     }
 
     /// Where its Will is published.
@@ -380,12 +395,14 @@ impl Client {
         out: &mut BytesMut,
     ) {
         if let Some(station) = &mut self.station {
-            station.heard.take(crate::warnings::Denm::of(publish.payload));
+            station.heard.take(crate::components::warnings::Denm::of(publish.payload));
         }
         if let Some(script) = &mut self.script {
-            script
-                .heard
-                .push((publish.topic.into(), String::from_utf8_lossy(publish.payload).into()));
+            script.heard.push(script::Seen {
+                topic: publish.topic.into(),
+                payload: String::from_utf8_lossy(publish.payload).into(),
+                node: self.node,
+            });
         }
         if self.station.is_some() || self.script.is_some() {
             return publish
@@ -413,10 +430,11 @@ impl Client {
         match ack.kind {
             AckKind::Puback => {
                 if let Some(station) = self.station.as_mut().filter(|_| !ack.reason.is_error()) {
-                    station.unacknowledged.remove(&id);
+                    let denm = station.unacknowledged.remove(&id);
+                    station.acknowledged.extend(denm.map(|denm| (denm, self.node)));
                 }
-                if let Some(script) = self.script.as_mut().filter(|_| !ack.reason.is_error()) {
-                    script.unacknowledged.remove(&id);
+                if let Some(script) = &mut self.script {
+                    script.answered(id, ack.reason, self.node);
                     out.extend(self.recite());
                 }
                 if let Some(under_way) = self.under_way.remove(&id) {

@@ -6,10 +6,10 @@
 //! the shortest plan found that fails in the same way, and its log.
 
 mod client;
+mod components;
 mod diary;
 mod family;
 mod fickle;
-mod files;
 mod invariants;
 #[cfg(mutation)]
 mod mutations;
@@ -23,9 +23,6 @@ mod seeds;
 mod sent;
 mod settings;
 mod shrink;
-mod things;
 mod troubles;
 mod two_ways;
-mod warnings;
-mod work_queues;
 mod world;

@@ -42,7 +42,7 @@ pub(crate) const BUFFERED: [Family; 12] = [
 ];
 
 /// Topics that are worth an fsync where the others are not.
-const SYNCED: [&str; 2] = ["cmd/#", "road/0"];
+const SYNCED: [&str; 4] = ["cmd/#", "road/0", "east/#", "west/#"];
 
 /// What a crash is, and what nodes promise against it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,16 +1,12 @@
 //! A run from its beginning to its end: a mesh forms, has its trouble, and settles.
 
-use rand::RngExt as _;
-use rand::rngs::StdRng;
-use verge_mqtt_proto::{ProtocolVersion, QoS};
+use verge_mqtt_proto::QoS;
 
-use crate::client::Terms;
-use crate::client::script::SCRIPTED;
 use crate::diary::Diary;
 use crate::family::{BUSY, Family, WHIMS};
 use crate::fickle::{FICKLE, TOPICS};
 use crate::invariants;
-use crate::plan::{Part, Plan, TROUBLE};
+use crate::plan::Plan;
 use crate::power::Power;
 use crate::world::{Act, MS, SECOND, World};
 
@@ -28,64 +24,6 @@ const RESCUED: u64 = 30 * SECOND;
 /// Runs a plan to its end. The world that comes back has been judged.
 pub(crate) fn run(plan: &Plan) -> World {
     run_with(plan, |_| ())
-}
-
-/// Runs a check for seeds of the families that keep all their nodes: one each, or as the environment says.
-pub(crate) fn beside_faults(check: fn(Family, u64)) {
-    use Family::{
-        Alive, Clocks, Crash, Cut, Drained, Flapping, Mixed, OneWay, Paused, RegionsCrash,
-        RegionsCut, RelayedCrash,
-    };
-    let families = [
-        Alive,
-        Clocks,
-        Crash,
-        Cut,
-        Drained,
-        Flapping,
-        Mixed,
-        OneWay,
-        Paused,
-        RegionsCrash,
-        RegionsCut,
-        RelayedCrash,
-    ];
-    for_seeds(&families, check);
-}
-
-/// The same for some families.
-pub(crate) fn for_seeds(families: &[Family], check: fn(Family, u64)) {
-    let number =
-        |name, usual: usize| std::env::var(name).map_or(usual, |it| it.parse().expect("a number"));
-    let usual = families.len() * if std::env::var("VERGE_SIM_ROUND").is_ok() { 20 } else { 1 };
-    let first = number("VERGE_SIM_FROM", number("VERGE_SIM_ROUND", 0) * usual);
-    let seeds = (first..).take(number("VERGE_SIM_SEEDS", usual));
-    let fails = |seed: &usize| {
-        std::panic::catch_unwind(|| check(families[seed % families.len()], *seed as u64)).is_err()
-    };
-    assert_eq!(Vec::from_iter(seeds.filter(fails)), [0; 0]);
-}
-
-/// Adds a scripted client that roams so many times. Returns its number.
-pub(crate) fn add_scripted(
-    plan: &mut Plan,
-    filters: &[&str],
-    moves: usize,
-    rng: &mut StdRng,
-) -> usize {
-    let client = plan.clients.len();
-    plan.clients.push(Part {
-        name: format!("{SCRIPTED}{client}"),
-        version: ProtocolVersion::V5,
-        wants: filters.iter().map(|it| ((*it).to_owned(), QoS::AtLeastOnce)).collect(),
-        node: rng.random_range(0..plan.nodes),
-        terms: Terms::LASTING,
-    });
-    for _ in 0..moves {
-        let (to, polite) = (rng.random_range(0..plan.nodes), rng.random());
-        plan.acts.push((rng.random_range(0..TROUBLE), Act::Roam { client, to, polite }));
-    }
-    client
 }
 
 /// As [`run`], with a change to the world before its mesh forms.

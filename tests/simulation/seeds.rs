@@ -88,7 +88,7 @@ fn seeds(first: u64, count: u64) -> Range<u64> {
     first..first + count
 }
 
-fn number(name: &str) -> Option<u64> {
+pub(crate) fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 

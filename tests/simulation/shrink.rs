@@ -35,6 +35,9 @@ impl Verdict {
 pub(crate) fn judge(plan: &Plan) -> Verdict {
     let run = AssertUnwindSafe(|| {
         let world = scenario::run(plan);
+        if std::env::var_os("VERGE_SIM_DIGESTS").is_some() {
+            println!("digest of seed {}: {:x} {}", plan.seed, world.oracle.hash(), world.steps);
+        }
         Verdict {
             failures: world.oracle.failures.clone(),
             tail: world.oracle.tail(),

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
+use verge_mqtt_proto::ReasonCode;
 use verge_mqtt_proto::{Packet, Publish, QoS};
 
 use super::{Client, UNDER_WAY_MAX, id_of};
 
-/// The names of such clients begin with this.
+/// The names of such clients contain this.
 pub(crate) const SCRIPTED: &str = "script-";
 /// Its packet ids begin above those of other messages.
 const FIRST_ID: u16 = 1_000;
@@ -17,12 +18,34 @@ pub(crate) type Text = (String, String);
 
 #[derive(Debug, Default)]
 pub(crate) struct Script {
-    pub(crate) heard: Vec<Text>,
+    pub(crate) heard: Vec<Seen>,
+    pub(crate) acknowledged: Vec<Seen>,
     /// It sends these again at each node until one acknowledges them.
     pub(super) unacknowledged: BTreeMap<u16, Text>,
     made: u16,
     /// How many of them the present connection has carried.
     pub(super) sent: u16,
+}
+
+/// A message, and the node that has delivered or acknowledged it.
+#[derive(Debug)]
+pub(crate) struct Seen {
+    pub(crate) topic: String,
+    pub(crate) payload: String,
+    pub(crate) node: usize,
+}
+
+impl Script {
+    /// A message that is not authorised is given up. After any other refusal it is sent again.
+    pub(super) fn answered(&mut self, id: u16, reason: ReasonCode, node: usize) {
+        if reason == ReasonCode::NotAuthorized {
+            self.unacknowledged.remove(&id);
+        } else if !reason.is_error()
+            && let Some((topic, payload)) = self.unacknowledged.remove(&id)
+        {
+            self.acknowledged.push(Seen { topic, payload, node });
+        }
+    }
 }
 
 impl Client {

@@ -8,7 +8,7 @@ use verge_model::LatLon;
 use verge_mqtt_proto::{Packet, Publish, QoS};
 
 use super::{Client, id_of};
-use crate::warnings::{DENMS, Denm, Road};
+use crate::components::warnings::{DENMS, Denm, Road};
 use crate::world::node::position;
 
 /// The packet ids of DENMs begin above those of other messages.
@@ -22,6 +22,8 @@ pub(crate) struct Station {
     pub(crate) heard: Road,
     /// It sends these again at each node until one acknowledges them.
     pub(super) unacknowledged: BTreeMap<u16, Denm>,
+    /// With the node that has acknowledged each.
+    pub(crate) acknowledged: Vec<(Denm, usize)>,
     made: u16,
     /// How many of them the present connection has carried.
     pub(super) sent: u16,

@@ -1,73 +1,57 @@
-//! A file beside the traffic and the faults of other families. A vehicle at each node downloads it again
-//! and again, while caches are small and their chunks rot. No wrong byte may arrive, and no download hang.
+//! A vehicle at each node downloads a file again and again, while caches are small and their chunks rot.
+//! No wrong byte may arrive, and no download hang.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use verge_broker_core::hub::ChannelSink;
-use verge_broker_core::internal::ToHub;
+use verge_broker_core::internal::{FileHost, ToHub};
 use verge_files::{CHUNK_BYTES, Digest, Files, Indexer, Manifest, MemoryDisk, Output};
-use verge_mesh_proto::{Channel, ChannelEvent};
+use verge_mesh_proto::Channel;
+use verge_model::Now;
 use verge_model::{Millis, NodeKey, Role, UnixMillis};
 
-use crate::family::Family;
 use crate::plan::Plan;
-use crate::scenario;
-use crate::world::node::HubIn;
 use crate::world::node::Process;
+use crate::world::{Act, MS};
 use crate::world::{SECOND, World};
 
 const CHUNKS: u32 = 4;
 
-/// What a hub has passed on.
-pub(crate) type Inputs = Arc<Mutex<Vec<Box<dyn FnOnce(&mut Files, Millis) + Send>>>>;
+/// The core, which the hub calls too. Its outputs wait for the host's turn.
+struct Core(Mutex<Files>);
+
+impl FileHost for Core {
+    fn call(self: Arc<Self>, call: &mut dyn FnMut(&mut Files)) {
+        call(&mut self.0.lock());
+    }
+}
 
 /// A node's files and its vehicle.
 pub(crate) struct Host {
     file: (Digest, Manifest, Bytes),
     disk: MemoryDisk,
-    /// With the life of its process.
-    core: Option<(u64, Files)>,
+    core: Option<Arc<Core>>,
+    /// The vehicle rests from then on, which spares the hashing while the mesh settles.
+    until: Millis,
     received: u32,
     /// When the vehicle asks next; `None` while it waits.
     asks_at: Option<Millis>,
 }
 
-pub(crate) fn sink(inputs: &Inputs) -> ChannelSink {
-    let inputs = Arc::clone(inputs);
-    Box::new(move |event, mesh| {
-        inputs.lock().push(match *event {
-            ChannelEvent::Up(peer) => {
-                let kind = mesh
-                    .info(peer)
-                    .map(|it| (it.role == Role::Regional, it.region == mesh.own().region));
-                Box::new(move |it, now| it.handle_link_up(peer, kind.expect("it has greeted"), now))
-            }
-            ChannelEvent::Down(peer) => Box::new(move |it, now| it.handle_link_down(peer, now)),
-            ChannelEvent::Frame(peer, _, ref bytes) => {
-                let bytes = bytes.clone();
-                Box::new(move |it, now| it.handle_frame(peer, &bytes, now).expect("a frame"))
-            }
-            _ => return,
-        });
-    })
-}
-
 impl Host {
-    pub(crate) fn turn(&mut self, process: &mut Process, (life, role): (u64, Role), now: Millis) {
-        let ((id, _, content), node) = (self.file.clone(), process.shared.node);
-        let mut core = self
-            .core
-            .take()
-            .filter(|it| it.0 == life)
-            .map_or_else(|| self.start(node, role), |it| it.1);
-        process.file_inputs.lock().drain(..).for_each(|input| input(&mut core, now));
+    pub(crate) fn is_origin(&self) -> bool {
+        !self.disk.originals.is_empty()
+    }
+
+    pub(crate) fn turn(&mut self, process: &mut Process, clocks: Now) {
+        let ((id, _, content), Some(core)) = (&self.file, &self.core) else { return };
+        let (id, mut core, now) = (*id, core.0.lock(), clocks.mono);
         if core.poll_timeout().is_some_and(|due| due <= now) {
             core.handle_timeout(now);
         }
         let number = self.received % CHUNKS;
-        if self.asks_at.take_if(|at| *at <= now).is_some() {
+        if self.asks_at.take_if(|at| *at <= now && now < self.until).is_some() {
             let rotting = self.disk.chunks.get_mut(&(id, (now.0 % 16) as u32));
             rotting.into_iter().for_each(|it| it[0] ^= 1);
             core.request(0, (id, number), CHUNKS - 1, now);
@@ -75,7 +59,7 @@ impl Host {
         while let Some(output) = core.poll_output() {
             match output {
                 Output::Send(to, frame) => {
-                    process.hub_in.push_back(HubIn::Mail(ToHub::Send(to, Channel::Files, frame)))
+                    process.hub.receive(ToHub::Send(to, Channel::Files, frame), clocks)
                 }
                 Output::Run(job) => {
                     job.run(&mut self.disk).into_iter().for_each(|it| core.handle_done(it, now))
@@ -91,24 +75,27 @@ impl Host {
         }
         let stored: u64 = self.disk.chunks.values().map(|it| it.len() as u64).sum();
         assert!(stored == core.counts().cache_bytes && stored <= core.counts().cache_limit_bytes);
-        self.core = Some((life, core));
     }
 
-    fn start(&mut self, node: NodeKey, role: Role) -> Files {
+    pub(crate) fn start(&mut self, node: NodeKey, role: Role) -> Arc<dyn FileHost> {
         let ((id, manifest, _), is_regional) = (self.file.clone(), role == Role::Regional);
         let mut core = Files::new(node, is_regional);
         core.declare(id, manifest, self.disk.originals.contains_key(&id), is_regional);
         self.disk.chunks.keys().for_each(|it| core.restore(*it));
         core.set_limit((2 + node.0 % 4) * CHUNK_BYTES);
         self.asks_at = Some(Millis(0));
-        core
+        self.core.insert(Arc::new(Core(core.into()))).clone()
     }
 }
 
-fn add_file(world: &mut World) {
+/// The original is at the first node that is not lost for good.
+pub(super) fn prepare(world: &mut World, plan: &Plan) {
+    let origin = usize::from(plan.acts.iter().any(|(_, act)| matches!(act, Act::Die { node: 0 })));
+    let until = Millis((plan.family.trouble() + 5 * SECOND) / MS);
     let content =
         Bytes::from_iter((0..u64::from(CHUNKS) * CHUNK_BYTES - 9).map(|it| (it % 251) as u8));
-    let mut manifest = Manifest::new("update".into(), world.nodes[0].id.clone(), UnixMillis(0));
+    let mut manifest =
+        Manifest::new("update".into(), world.nodes[origin].id.clone(), UnixMillis(0));
     let mut indexer = Indexer::default();
     indexer.update(&content);
     let (id, index) = indexer.finish(&mut manifest);
@@ -117,26 +104,27 @@ fn add_file(world: &mut World) {
         disk.originals
             .extend((node.id == manifest.origin).then(|| (id, [&content[..], &index].concat())));
         let file = (id, manifest.clone(), content.clone());
-        node.files = Some(Host { file, disk, core: None, received: 0, asks_at: None });
+        node.files = Some(Host { file, disk, core: None, until, received: 0, asks_at: None });
     }
 }
 
-fn check(family: Family, seed: u64) {
-    let mut world = scenario::run_with(&Plan::of(family, seed), add_file);
+/// Every vehicle downloads the whole file once more.
+pub(super) fn judge(world: &mut World) {
+    let until = world.now + 15 * SECOND;
     let received = |world: &World| {
-        Vec::from_iter(world.nodes.iter().flat_map(|it| &it.files).map(|it| it.received))
+        let living = world.nodes.iter().filter(|node| !node.is_lost);
+        Vec::from_iter(living.flat_map(|node| &node.files).map(|host| host.received))
     };
-    let (before, run) = (received(&world), format!("{family:?}, seed {seed}"));
-    world.run_until(world.now + 15 * SECOND);
-    assert!(world.oracle.failures.is_empty(), "{run}: {:?}", world.oracle.failures);
-    let after = received(&world);
+    world
+        .nodes
+        .iter_mut()
+        .flat_map(|node| &mut node.files)
+        .for_each(|host| host.until = Millis(until / MS));
+    let before = received(world);
+    world.run_until(until);
+    let after = received(world);
     assert!(
         before.iter().zip(&after).all(|(a, b)| b - a >= CHUNKS),
-        "{run}: {before:?}, then {after:?}"
+        "chunks: {before:?}, then {after:?}"
     );
-}
-
-#[test]
-fn every_node_serves_a_file_intact() {
-    scenario::beside_faults(check);
 }

@@ -1,18 +1,17 @@
-//! V2X warnings beside the traffic and the faults of other families. Stations raise, move, end and
-//! repeat warnings at any node. Nodes and vehicles must end with what one node would have.
+//! Stations raise, move, end and repeat warnings at any node. Nodes and vehicles must end with what one
+//! node would have.
 
 use std::collections::BTreeMap;
 
+use rand::RngExt as _;
 use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
 use verge_broker_core::places::NODE_RANGE_M;
 use verge_model::{LatLon, Role};
 use verge_mqtt_proto::{ProtocolVersion, QoS};
 
+use super::REALMS;
 use crate::client::Terms;
-use crate::family::Family;
 use crate::plan::{Part, Plan, TROUBLE};
-use crate::scenario;
 use crate::world::node::position;
 use crate::world::{Act, MS, SECOND, World};
 
@@ -35,6 +34,14 @@ pub(crate) struct Denm {
 }
 
 impl Denm {
+    pub(super) const FORGED: Self = Self {
+        sequence: 0,
+        time: EPOCH,
+        ends: false,
+        place: LatLon { lat: 48.0, lon: 11.1 },
+        metres: 10_000,
+    };
+
     pub(crate) fn payload(&self) -> Vec<u8> {
         let warning = verge_v2x::Warning {
             originating_station_id: 7,
@@ -89,7 +96,7 @@ impl Road {
 }
 
 /// Adds stations and their acts to a plan.
-fn add_to(plan: &mut Plan, rng: &mut StdRng) -> Road {
+pub(super) fn add_to(plan: &mut Plan, rng: &mut StdRng) -> Road {
     let (mut model, stations, nodes) =
         (Road::default(), plan.clients.len()..plan.clients.len() + STATIONS, plan.nodes);
     plan.sites.iter_mut().for_each(|site| site.reads_v2x = true);
@@ -99,7 +106,7 @@ fn add_to(plan: &mut Plan, rng: &mut StdRng) -> Road {
         } else {
             format!("$near/0/{DENMS}#")
         };
-        let (name, node) = (format!("{STATION}{client}"), rng.random_range(0..nodes));
+        let (name, node) = (format!("{}{STATION}{client}", REALMS[0]), rng.random_range(0..nodes));
         plan.clients.push(Part {
             name,
             version: ProtocolVersion::V5,
@@ -136,17 +143,18 @@ fn add_to(plan: &mut Plan, rng: &mut StdRng) -> Road {
             at += rng.random_range(MS..TROUBLE / 8);
         }
     }
-    plan.acts.sort_by_key(|(at, _)| *at);
     model
 }
 
 fn compare(world: &World, model: &Road, run: &str) {
     assert!(world.oracle.failures.is_empty(), "{run}: {:?}", world.oracle.failures);
-    for (index, node) in world.nodes.iter().enumerate() {
+    for (index, node) in world.nodes.iter().enumerate().filter(|(_, node)| !node.is_lost) {
         let (process, mut stored) =
             (node.process.as_ref().expect("all nodes run at the end"), Road::default());
         let listed = process.shared.extensions.v2x.warnings.list(world.clock(index).wall);
-        listed.iter().for_each(|it| stored.take(Denm::of(&it.payload)));
+        for warning in listed.iter().filter(|warning| warning.topic.starts_with(REALMS[0])) {
+            stored.take(Denm::of(&warning.payload));
+        }
         let place = position(index).parse().expect("nodes have positions");
         let range = if node.role == Role::Regional { 1_000_000 } else { NODE_RANGE_M };
         assert_eq!(stored.around(place, range), model.around(place, range), "{run}, node {index}");
@@ -166,26 +174,27 @@ fn compare(world: &World, model: &Road, run: &str) {
     }
 }
 
-fn check(family: Family, seed: u64) {
-    let mut plan = Plan::of(family, seed);
-    let model = add_to(&mut plan, &mut StdRng::seed_from_u64(seed));
-    let mut world = scenario::run(&plan);
-    // Each station then visits every node.
-    for round in 0..=plan.nodes {
-        world.run_until(world.now + 10 * SECOND);
-        compare(&world, &model, &format!("{family:?}, seed {seed}, round {round}"));
-        for client in plan.clients.len() - STATIONS..plan.clients.len() {
-            world.plan(
-                world.now,
-                Act::Roam { client, to: (client + round) % plan.nodes, polite: true },
-            );
+pub(super) fn judge(world: &mut World, model: &Road) {
+    let stations = Vec::from_iter(
+        (0..world.clients.len()).filter(|client| world.clients[*client].station.is_some()),
+    );
+    // A lost node may have had the only copy of what it acknowledged, so stations repeat those.
+    for &client in &stations {
+        let acknowledged =
+            world.clients[client].station.iter().flat_map(|station| &station.acknowledged);
+        for (denm, _) in
+            Vec::from_iter(acknowledged.copied().filter(|(_, node)| world.nodes[*node].is_lost))
+        {
+            world.plan(world.now, Act::Warn { client, denm });
         }
     }
-}
-
-#[test]
-fn nodes_and_vehicles_end_with_the_warnings_of_one_node() {
-    use Family::{Alive, Crash, Cut, Flapping, Mixed, OneWay, Regions, RegionsCrash, RegionsCut};
-    let families = [Alive, Crash, Cut, Flapping, Mixed, OneWay, Regions, RegionsCrash, RegionsCut];
-    scenario::for_seeds(&families, check);
+    // Each station then visits every node, or six of a larger mesh.
+    let nodes = world.nodes.len();
+    for round in 0..=nodes.min(6) {
+        for &client in stations.iter().filter(|_| round > 0) {
+            world.plan(world.now, Act::Roam { client, to: (client + round) % nodes, polite: true });
+        }
+        world.run_until(world.now + 10 * SECOND);
+        compare(world, model, &format!("warnings in round {round}"));
+    }
 }

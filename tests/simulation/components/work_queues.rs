@@ -1,65 +1,68 @@
-//! A work queue beside the traffic and the faults of other families. Publishers and workers roam, and
-//! all workers are away for a while. Every message must reach a worker, and leave no row behind.
+//! Publishers and workers roam, and all workers are away for a while. Every message must reach a worker,
+//! unless it is on the disk of a lost node, and leave no row behind.
 
 use std::collections::BTreeSet;
 
+use rand::RngExt as _;
 use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
-use verge_storage::key::KeyRange;
-use verge_storage::{Family as Rows, Store as _};
+use verge_mesh_proto::settings::Setting;
+use verge_storage::internal::meta::WORK_QUEUES;
 
-use crate::client::script::SCRIPTED;
+use super::grants::FORBIDDEN;
+use super::{REALMS, add_scripted, has_text, lost_disk, rows};
+use crate::client::script::Text;
 use crate::family::Family;
 use crate::plan::{Plan, TROUBLE};
-use crate::scenario::{self, add_scripted};
-use crate::world::{Act, SECOND};
+use crate::world::{Act, World};
 
 const MESSAGES: usize = 200;
-const QUEUE: &str = r#"{"topic_filter": "task/#", "prefetch": 4}"#;
 
-fn check(family: Family, seed: u64) {
-    let (mut plan, mut rng) = (Plan::of(family, seed), StdRng::seed_from_u64(seed));
-    // Without faults and moves, nothing may come twice either.
-    let moves = if family == Family::Alive { 0 } else { 3 };
-    for filter in ["$queue/work", "$queue/work/task/#", "$share/work/task/#"] {
-        let client = add_scripted(&mut plan, &[filter], moves, &mut rng);
+pub(super) fn setting() -> Setting {
+    super::setting("queue/work", r#"{"topic_filter": "+/task/#", "prefetch": 4}"#)
+}
+
+/// Returns the messages as workers get them.
+pub(super) fn add_to(plan: &mut Plan, rng: &mut StdRng) -> BTreeSet<Text> {
+    let moves = if plan.family == Family::Alive { 0 } else { 3 };
+    for (number, filter) in
+        ["$queue/work", "$queue/work/+/task/#", "$share/work/+/task/#"].into_iter().enumerate()
+    {
+        let client = add_scripted(plan, &format!("script-worker-{number}"), &[filter], moves, rng);
         if moves > 0 {
             plan.acts.push((TROUBLE / 4, Act::Park { client, polite: rng.random() }));
         }
     }
-    let publishers = [(); 3].map(|()| add_scripted(&mut plan, &[], moves, &mut rng));
-    let all: BTreeSet<_> =
-        (0..MESSAGES).map(|it| (format!("task/{it}"), format!("task {it}."))).collect();
-    for text in all.iter().cloned() {
-        let client = publishers[rng.random_range(0..publishers.len())];
-        plan.acts.push((rng.random_range(0..TROUBLE), Act::Say { client, text }));
-    }
-    plan.acts.sort_by_key(|(at, _)| *at);
-
-    let mut world = scenario::run_with(&plan, |world| {
-        for node in 0..world.nodes.len() {
-            world.plan(
-                world.now,
-                Act::Issue { node, key: "queue/work".into(), value: QUEUE.into() },
-            );
-        }
+    let publishers = REALMS.map(|realm| {
+        (realm, add_scripted(plan, &format!("{realm}script-publisher"), &[], moves, rng))
     });
-    world.run_until(world.now + 5 * SECOND);
-    let run = format!("{family:?}, seed {seed}");
-    assert!(world.oracle.failures.is_empty(), "{run}: {:?}", world.oracle.failures);
-    let scripts =
-        world.clients.iter().filter(|it| it.name.starts_with(SCRIPTED)).flat_map(|it| &it.script);
-    let heard: Vec<_> = scripts.flat_map(|it| it.heard.clone()).collect();
-    assert!(moves > 0 || heard.len() == MESSAGES, "{run}: {} deliveries", heard.len());
-    let differing = &all ^ &BTreeSet::from_iter(heard);
-    assert!(differing.is_empty(), "{run}: {differing:?}");
-    for process in world.nodes.iter().flat_map(|it| &it.process) {
-        let page = process.store.scan(Rows::Meta, &KeyRange::prefix(b"work/"), 9);
-        assert_eq!(page.map(|it| it.rows), Ok(Vec::new()), "{run}");
-    }
+    let messages = (0..MESSAGES).map(|number| {
+        let (realm, client) = publishers[rng.random_range(0..publishers.len())];
+        let (topic, payload) = (format!("task/{number}"), format!("task {number}."));
+        plan.acts.push((
+            rng.random_range(0..TROUBLE),
+            Act::Say { client, text: (topic.clone(), payload.clone()) },
+        ));
+        (format!("{realm}{topic}"), payload)
+    });
+    messages.collect()
 }
 
-#[test]
-fn every_message_of_a_work_queue_reaches_a_worker() {
-    scenario::beside_faults(check);
+pub(super) fn judge(world: &World, all: &BTreeSet<Text>, family: Family) {
+    let heard =
+        world.clients.iter().flat_map(|client| &client.script).flat_map(|script| &script.heard);
+    let tasks =
+        heard.filter(|seen| seen.topic.contains("task/") && !seen.topic.starts_with(FORBIDDEN));
+    let tasks = Vec::from_iter(tasks.map(|seen| (seen.topic.clone(), seen.payload.clone())));
+    // Without faults and moves, nothing may come twice either.
+    assert!(family != Family::Alive || tasks.len() == MESSAGES, "{} deliveries", tasks.len());
+    let mut differing = all ^ &BTreeSet::from_iter(tasks);
+    if let Some((_, disk)) = lost_disk(world) {
+        differing.retain(|task @ (_, payload)| {
+            !(all.contains(task) && has_text(&disk, WORK_QUEUES.prefix, payload))
+        });
+    }
+    assert!(differing.is_empty(), "tasks differ: {differing:?}");
+    for process in world.nodes.iter().flat_map(|node| &node.process) {
+        assert_eq!(rows(&process.store, WORK_QUEUES.prefix).len(), 0, "rows of the work queue");
+    }
 }

@@ -7,8 +7,7 @@ use verge_model::ClientKey;
 use crate::world::World;
 
 pub(super) fn unsettled(world: &mut World) -> Option<String> {
-    let clients: Vec<ClientKey> =
-        world.clients.iter().map(|client| ClientKey::anonymous(&client.name)).collect();
+    let clients: Vec<ClientKey> = world.clients.iter().map(|client| client.key()).collect();
     for node in &world.nodes {
         let Some(process) = &node.process else { continue };
         let (id, core) = (&node.id, process.hub.core());

@@ -20,7 +20,7 @@ pub(super) fn unsettled(world: &mut World) -> Option<String> {
         }
     }
     for client in &world.clients {
-        let key = ClientKey::anonymous(&client.name);
+        let key = client.key();
         let owners = owners.remove(&key).unwrap_or_default();
         let [(node, claim)] = owners[..] else {
             return Some(format!("{} has the owners {owners:?}", client.name));

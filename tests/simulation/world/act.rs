@@ -56,13 +56,11 @@ pub(crate) enum Act {
     /// A vehicle says that it is near a node.
     Drive { client: usize, near: usize },
     /// A station publishes a DENM.
-    Warn { client: usize, denm: crate::warnings::Denm },
+    Warn { client: usize, denm: crate::components::warnings::Denm },
     /// A station moves to so far north of its node.
     Move { client: usize, metres: i32 },
     /// A scripted client publishes.
     Say { client: usize, text: crate::client::script::Text },
-    /// A node issues this setting.
-    Issue { node: usize, key: String, value: String },
     /// A node issues a replicated setting.
     Set { node: usize, key: u8, stamp: u64, removes: bool },
 }
@@ -95,7 +93,6 @@ impl Act {
             | Self::Drain { .. }
             | Self::Undrain { .. }
             | Self::Set { .. }
-            | Self::Issue { .. }
             | Self::Forget { .. } => None,
         }
     }
@@ -196,11 +193,6 @@ impl World {
             Act::Say { client, text } => {
                 let out = self.clients[client].say(text);
                 self.send_up(client, out.freeze());
-            }
-            Act::Issue { node, key, value } => {
-                let mut setting = crate::settings::change(&self.nodes[0].id, 0, self.now, false);
-                (setting.key, setting.value) = (key, Some(value.into()));
-                self.tell_hub(node, HubIn::Issue(setting));
             }
             Act::Set { node, key, stamp, removes } => {
                 let setting = crate::settings::change(&self.nodes[node].id, key, stamp, removes);

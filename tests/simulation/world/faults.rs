@@ -52,7 +52,6 @@ impl World {
             | Act::Forget { .. }
             | Act::Set { .. }
             | Act::Say { .. }
-            | Act::Issue { .. }
             | Act::Warn { .. }
             | Act::Move { .. }
             | Act::Drive { .. } => {}

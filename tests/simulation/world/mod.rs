@@ -227,6 +227,7 @@ impl World {
                     process: None,
                     life: 0,
                     faults: node::Faults::default(),
+                    enforces_grants: false,
                     files: None,
                     things: None,
                 }

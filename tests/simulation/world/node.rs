@@ -10,7 +10,7 @@ use verge_broker_core::copies::Copying;
 use verge_broker_core::hub::{Hub, HubConfig};
 use verge_broker_core::internal::{ToHub, ToShard};
 use verge_broker_core::shard::api::{
-    Answer, ConnId, HubMail, Mail, Query, ShardConfig, ShardIndex, SteeringTerms, TakeoverWill,
+    Admission, Answer, ConnId, Mail, Query, ShardConfig, ShardIndex, SteeringTerms, TakeoverWill,
     Terms, Ticket,
 };
 use verge_broker_core::shard::{Shard, restore};
@@ -71,6 +71,7 @@ pub(crate) struct Node {
     pub(crate) region: &'static str,
     /// Whether it has V2X topics.
     pub(crate) reads_v2x: bool,
+    pub(crate) enforces_grants: bool,
     /// Whether it speaks to nodes without a link by way of others.
     pub(crate) relays: bool,
     /// Whom it asks to join.
@@ -99,8 +100,8 @@ pub(crate) struct Node {
     pub(crate) life: u64,
     /// What is wrong with the machine it runs on.
     pub(crate) faults: Faults,
-    pub(crate) files: Option<crate::files::Host>,
-    pub(crate) things: Option<crate::things::Host>,
+    pub(crate) files: Option<crate::components::files::Host>,
+    pub(crate) things: Option<crate::components::things::Host>,
 }
 
 /// What is wrong with a machine.
@@ -129,7 +130,7 @@ pub(crate) enum Thread {
 /// What a shard's thread is woken by.
 pub(crate) enum ShardIn {
     /// A transport was accepted.
-    Open(ConnId),
+    Open(ConnId, Option<Box<Admission>>),
     /// Bytes of a client.
     Bytes(ConnId, Bytes),
     /// A transport ended.
@@ -197,7 +198,6 @@ pub(crate) struct Process {
     pub(crate) unread: BTreeMap<ConnId, Vec<u8>>,
     /// What may be acknowledged.
     pub(crate) honesty: Honesty,
-    pub(crate) file_inputs: crate::files::Inputs,
 }
 
 /// Where a node stands: some kilometres from the one before.
@@ -221,7 +221,7 @@ impl Node {
         let rules = self.power.rules();
         let mut shared = NodeShared::new(self.id.key(), identity.incarnation, rules);
         let filters =
-            verge_mqtt_proto::TopicFilter::parse("v2x/#").into_iter().filter(|_| self.reads_v2x);
+            verge_mqtt_proto::TopicFilter::parse("+/v2x/#").into_iter().filter(|_| self.reads_v2x);
         shared.extensions.v2x = verge_broker_core::extension::V2x::new(filters.collect(), 0);
         let shared = shared.with_store(Arc::clone(&store) as Arc<dyn Store>);
         let shared = Arc::new(shared.with_copies(self.copying));
@@ -260,7 +260,12 @@ impl Node {
         };
         let mut core = MeshCore::new(config, mesh_restored, now, seed);
 
+        shared.grants.configure(&[], self.enforces_grants);
+        core.obey(Arc::clone(&shared.grants));
         core.open_settings(settings, Arc::new(crate::settings::Issuers));
+        for shard in shards.iter_mut().filter(|_| self.enforces_grants) {
+            shard.handle_mail(Mail::Policy(Arc::default()), now);
+        }
         if !self.relays {
             core.stay_direct();
         }
@@ -268,11 +273,11 @@ impl Node {
             core.add_route(filter.shared_text(), now);
         }
         let config = HubConfig { shards: self.shards, promise: self.power.promise() };
-        let file_inputs = <_>::default();
-        let hub = Hub::new(config, core, Arc::clone(&shared))
-            .with_files(crate::files::sink(&file_inputs));
+        let mut hub = Hub::new(config, core, Arc::clone(&shared));
+        if let Some(files) = &mut self.files {
+            hub = hub.with_file_host(files.start(self.id.key(), self.role));
+        }
         self.process = Some(Process {
-            file_inputs,
             shard_in: shards.iter().map(|_| VecDeque::new()).collect(),
             honesty: Honesty::new(shards.len()),
             shards,

@@ -1,7 +1,7 @@
 //! Session Present 0 needs a registry replica's answer. A client that has a session may be told
 //! otherwise only if the faults kept its node from all replicas that could know the session.
 
-use verge_model::{ClientKey, NodeKey};
+use verge_model::NodeKey;
 
 use super::World;
 
@@ -14,7 +14,7 @@ impl World {
     pub(super) fn judge_lost_session(&mut self, client: usize) {
         let client = &self.clients[client];
         let (node, since) = (client.node, client.connecting_since);
-        let key = ClientKey::anonymous(&client.name);
+        let key = client.key();
         let is_linked = |other: &usize| self.network.is_linked_since(node, *other, since);
         let index = |key: &NodeKey| self.nodes.iter().position(|node| node.id.key() == *key);
         let knows = |other: usize| {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use rand::RngExt as _;
 use verge_broker_core::hub::HubOutput;
 use verge_broker_core::internal::{HubAction, ShardAction, ToHub};
+use verge_broker_core::shard::api::Admission;
 use verge_broker_core::shard::api::{ConnId, ConnectionInfo, HubMail, Mail, Output, Ticket};
 use verge_mesh_proto::handover::{Body, HandoverFrame};
 use verge_mesh_proto::wire::may_be_left_out;
@@ -92,7 +93,11 @@ impl World {
                     self.tell_hub(from, HubIn::Unanswered(self.nodes[to].id.key(), None));
                 }
             }
-            Event::Accept { conn } => self.accept(conn, ShardIn::Open),
+            Event::Accept { conn } => {
+                let client = self.wires.get(&conn).map(|wire| &self.clients[wire.client]);
+                let admission = client.and_then(|client| client.mountpoint()).map(mounted);
+                self.accept(conn, |conn| ShardIn::Open(conn, admission));
+            }
             Event::Up { conn, bytes } => self.accept(conn, |conn| ShardIn::Bytes(conn, bytes)),
             Event::UpClosed { conn } => self.accept(conn, ShardIn::Closed),
             Event::Down { conn, bytes } => self.down(conn, &bytes),
@@ -162,7 +167,12 @@ impl World {
         for input in inputs {
             let core = &mut process.shards[shard];
             match input {
-                ShardIn::Open(conn) => core.handle_open(conn, info(promise), now),
+                ShardIn::Open(conn, admission) => {
+                    core.handle_open(conn, info(promise), now);
+                    admission
+                        .into_iter()
+                        .for_each(|admission| core.handle_admission(conn, *admission));
+                }
                 ShardIn::Bytes(conn, bytes) => {
                     // As the driver does, which sees the end of a socket behind its unread bytes.
                     if ended.contains(&conn) {
@@ -360,7 +370,7 @@ impl World {
 
     fn turn_hub(&mut self, node: usize) {
         let now = self.clock(node);
-        let super::node::Node { process, files, things, life, role, .. } = &mut self.nodes[node];
+        let super::node::Node { process, files, things, .. } = &mut self.nodes[node];
         let Some(process) = process else { return };
         if process.hub.poll_timeout() <= now.mono {
             process.hub.handle_timeout(now);
@@ -389,7 +399,7 @@ impl World {
         let mut outputs = Vec::new();
         let mut again = true;
         while std::mem::take(&mut again) {
-            files.iter_mut().for_each(|it| it.turn(process, (*life, *role), now.mono));
+            files.iter_mut().for_each(|it| it.turn(process, now));
             while process.hub.poll_setting().is_some() {}
             things.iter_mut().for_each(|it| it.turn(process, now));
             process.hub.end_turn(now);
@@ -653,4 +663,13 @@ fn info(promise: Promise) -> ConnectionInfo {
         keep_alive_secs_max: 0,
         allow_anonymous: true,
     }
+}
+
+fn mounted(mountpoint: &str) -> Box<Admission> {
+    let template = verge_access::Template::parse(mountpoint, &[]).expect("it has no placeholder");
+    Box::new(Admission {
+        principal: None,
+        login: <_>::default(),
+        mountpoint: Some(template.into()),
+    })
 }

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use verge_broker_core::shard::api::{ConnId, ShardIndex};
-use verge_model::ClientKey;
 use verge_mqtt_proto::QoS;
 
 use super::{CONNACK_WAIT, Event, MS, Wire, World};
@@ -73,7 +72,7 @@ impl World {
         }
         self.next_conn += 1;
         let conn = self.next_conn;
-        let key = ClientKey::anonymous(&self.clients[client].name);
+        let key = self.clients[client].key();
         let wire = Wire {
             client,
             node,
