@@ -293,7 +293,7 @@ impl Shard {
             subscriptions: session.subscription_count() as u64,
             queued: session.outbound.len() as u64,
             inflight: session.outbound.inflight_len() as u64,
-            open_fragments: session.moving.fragments.len() as u64,
+            open_fragments: session.moving.claims().len() as u64,
         };
         let wanted = self.sessions.values().filter(|session| filter.matches(&session.client));
         let mut views: Vec<_> = wanted.map(view).collect();

@@ -35,8 +35,8 @@ pub use crate::shard::connection::vectored_output::{Pieces, Unwritten};
 pub use crate::shard::handover::drain::{DrainPlan, DrainView};
 pub use crate::shard::handover::history::{HandoverView, Side};
 pub use crate::shard::handover::steer::{STEERED, SteeringTerms};
+pub use crate::shard::handover::unreachable::{Unreachable, WITHOUT_OWNER};
 pub use crate::shard::queue::prefetch::{QUEUE_READS_MAX, QueuePage, QueueRead};
-pub use crate::shard::registry::unreachable::{Unreachable, WITHOUT_OWNER};
 pub use crate::shard::replication::sender::{CopyMail, CopySaid};
 pub use crate::shard::replication::wills::{WillMail, WillSaid};
 

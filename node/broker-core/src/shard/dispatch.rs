@@ -246,7 +246,7 @@ impl Shard {
                 Timer::Full(no) => self.full_timeout(no, now),
                 Timer::Aged(no) => self.aged_timeout(no, now),
                 Timer::Offer(no) => self.offer_timeout(no, now),
-                Timer::Rival(conn) => self.rival_timeout(conn, now),
+                Timer::Rival(conn) => self.conflict_timeout(conn, now),
                 Timer::Trail(no) => self.give_up_trail(no, now),
                 Timer::Drain => self.drain_timeout(now),
                 Timer::Fill => self.fill_timeout(now),
@@ -288,11 +288,11 @@ impl Shard {
     fn is_pending(&self, job: Job) -> bool {
         match job {
             Job::Retained => self.replays.has_ready(),
-            Job::Fanout => !self.wide.is_empty(),
+            Job::Fanout => !self.fanout.is_empty(),
             Job::Preload => !self.ahead.is_empty(),
             Job::Filters => !self.filters.is_empty(),
             Job::Cleanup => !self.cleanup.is_empty(),
-            Job::PeerEvents => !self.walks.is_empty(),
+            Job::PeerEvents => !self.peer_events.is_empty(),
             Job::Review => self.authz.is_reviewing(),
         }
     }

@@ -202,14 +202,14 @@ pub struct Shard {
     /// Cached publisher names, for No Local.
     authors: Authors,
     /// Deliveries of a wide fan-out that are handed out in chunks.
-    wide: Fanout,
+    fanout: Fanout,
     publishers: publish::cadence::Publishers,
     /// Delayed messages that are not yet due.
     delayed: Delayed,
     /// The rate limit of client events.
     events: EventBudget,
     /// Backfill for routes that arrived late.
-    making_up: Backfill,
+    backfill: Backfill,
     /// Publications that wait for their signatures, if any topic is verified.
     verifications: Option<Box<publish::signatures::Verifications>>,
 
@@ -258,7 +258,7 @@ pub struct Shard {
     /// Sessions that ended recently.
     ended: Ended,
     /// The nodes that are unreachable.
-    apart: registry::partition::Partition,
+    partition: registry::partition::Partition,
 
     // Owned by `handover`.
     /// Sealed log segments being handed over, by client and ownership epoch.
@@ -273,9 +273,9 @@ pub struct Shard {
     /// Outstanding and waiting requests for log segments.
     pull_window: PullWindow,
     /// Progress of applying link and membership changes to moving sessions.
-    walks: PeerEvents,
+    peer_events: PeerEvents,
     /// Publish barriers: clients whose earlier messages are still on other nodes.
-    trails: PublishBarriers,
+    barriers: PublishBarriers,
     /// The nodes to which this node has a link.
     peers: BTreeSet<NodeKey>,
     /// Sessions that other nodes were asked to claim.
@@ -334,8 +334,8 @@ impl Shard {
             ended: Ended::default(),
             rewrite: Rewrite::default(),
             importing: BTreeSet::new(),
-            walks: PeerEvents::default(),
-            trails: PublishBarriers::default(),
+            peer_events: PeerEvents::default(),
+            barriers: PublishBarriers::default(),
             parking: Parking::default(),
             scan: Scan::default(),
             wall_clock: WallClock::default(),
@@ -343,16 +343,16 @@ impl Shard {
             ahead: ReadAhead::default(),
             reads: Reads::default(),
             cleanup: Cleanup::default(),
-            wide: Fanout::default(),
+            fanout: Fanout::default(),
             publishers: <_>::default(),
-            making_up: Backfill::default(),
+            backfill: Backfill::default(),
             timers: Timers::default(),
             lookups: BTreeMap::new(),
             seeking: FxHashMap::default(),
             takeovers: FxHashMap::default(),
             abandoned: <_>::default(),
             starts: FxHashMap::default(),
-            apart: registry::partition::Partition::default(),
+            partition: registry::partition::Partition::default(),
             offers: Offers::default(),
             drain: Drain::default(),
             settling: BTreeMap::new(),
@@ -497,7 +497,7 @@ impl Shard {
     /// Whether every batch handed out has come back, and what was planned is with its sessions.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.turn.is_idle() && self.wide.is_empty()
+        self.turn.is_idle() && self.fanout.is_empty()
     }
 
     /// Panics if a documented relation between the parts does not hold.
@@ -506,7 +506,7 @@ impl Shard {
             let session = &self.sessions[&no];
             assert_eq!(self.open_of(&session.client), Some(no));
             assert!(!session.is_sealed());
-            assert!(session.moving.fragments.keys().all(|log| *log < session.claim));
+            assert!(session.moving.claims().all(|log| *log < session.claim));
             session.outbound.check_invariants();
             self.check_streams(session);
         }

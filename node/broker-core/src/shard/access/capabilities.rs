@@ -10,7 +10,7 @@ use verge_mqtt_proto::{ConnackProperties, Connect, ReasonCode, TopicFilter};
 
 use crate::late::LateWindow;
 use crate::shard::handover::steer::SteeringTerms;
-use crate::shard::registry::unreachable::Unreachable;
+use crate::shard::handover::unreachable::Unreachable;
 
 /// The terms. [`Terms::default`] grants all that the standard has.
 #[derive(Debug, Clone)]

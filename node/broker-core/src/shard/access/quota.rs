@@ -194,5 +194,5 @@ fn is_droppable(session: &Session, entry: &Entry, shared: &NodeShared) -> bool {
     let message = &entry.message;
     let realm = Principal::of_author(&message.publisher).1.realm;
     let was_admitted = message.id.node == shared.node && realm == session.client.realm();
-    !was_admitted && session.conn.is_none() && session.moving.fragments.is_empty()
+    !was_admitted && session.conn.is_none() && !session.moving.is_importing()
 }

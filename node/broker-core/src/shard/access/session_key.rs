@@ -125,7 +125,7 @@ impl Shard {
     /// The registry has no session in a client's realm. Asks it for an older one.
     pub(in crate::shard) fn seek_older(&mut self, pending: PendingConnect, now: Now) {
         let (ticket, older) = (self.number(), pending.client.without_realm());
-        self.ask_homes(ticket, Lookup::Older(Box::new((older, pending))), now);
+        self.ask_registry(ticket, Lookup::Older(Box::new((older, pending))), now);
     }
 
     /// The registry has answered [`Self::seek_older`].

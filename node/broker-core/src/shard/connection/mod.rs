@@ -211,7 +211,7 @@ impl Shard {
         input: &[u8],
         now: Now,
     ) -> Option<usize> {
-        if self.trails.is_any() && self.leaves_behind_trail(id, input, now) {
+        if self.barriers.is_any() && self.leaves_behind_trail(id, input, now) {
             return None;
         }
         let conn = self.conns.get_mut(&id)?;
@@ -356,7 +356,7 @@ impl Shard {
         self.free(id);
         let Some(mut conn) = self.conns.remove(&id) else { return };
         if let Some(no) = conn.session() {
-            self.trails.disconnected(no);
+            self.barriers.disconnected(no);
             self.drop_held(no);
         }
         if !self.workers.is_empty() {

@@ -84,7 +84,7 @@ impl Shard {
         );
         let had = session.moving.has_seen(delivery.name());
         let had = had && !session.is_for_another_stream(&delivery);
-        if !session.moving.fragments.is_empty() {
+        if session.moving.is_importing() {
             self.note_straight(&delivery, had, now);
             self.note_if_recent(&delivery, now);
         }
@@ -241,7 +241,7 @@ impl Shard {
         let Some(session) = sessions.get_mut(&no) else { return false };
         session.outbound.tell_time(now.mono);
         session.mind(&shared.memory);
-        let waits = session.moving.storing > 0 && session.outbound.owes_again();
+        let waits = session.moving.is_storing() && session.outbound.owes_again();
         let may_send = session.outbound.may_send() && !waits;
         let Some(id) = session.conn.filter(|_| may_send) else { return false };
         let Some(conn) = conns.get_mut(&id) else { return false };
@@ -420,7 +420,7 @@ impl Shard {
             settle_row(session, &entry, now, &mut turn.batch);
             if shared.copies.are_made() && session.entry.is_some() && entry.stored.is_stored() {
                 session.mark_completed(entry.name(), now, &mut turn.batch);
-                if let Some(due) = session.moving.completed.poll_timeout() {
+                if let Some(due) = session.moving.completed_due() {
                     timers.rearm(&mut session.armed, due, crate::shard::Timer::Session(no));
                 }
             }

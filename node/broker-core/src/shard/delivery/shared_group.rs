@@ -102,7 +102,7 @@ impl Shard {
         if now.wall.since(message.stamp.wall()) > PASSED_ON_WITHIN {
             return false;
         }
-        let logs = self.sessions.get(&no).into_iter().flat_map(|it| it.moving.fragments.keys());
+        let logs = self.sessions.get(&no).into_iter().flat_map(|it| it.moving.claims());
         let all: Vec<NodeKey> = logs.map(|log| log.node).collect();
         let mut deliveries = Deliveries::new();
         let given = [&all[..], &[log.node]].into_iter().any(|not| {
@@ -205,8 +205,8 @@ impl Shard {
             && self.sessions.get(&no).is_some_and(|session| {
                 session.conn.is_none()
                     && !session.is_sealed()
-                    && session.moving.seen.until.is_none()
-                    && session.moving.fragments.is_empty()
+                    && !session.moving.remembers()
+                    && !session.moving.is_importing()
             })
     }
 
@@ -216,7 +216,7 @@ impl Shard {
         let Some(session) = self.sessions.get(&no) else { return };
         let waits = self.shared.router.shared_settings().redeliver == Redeliver::SessionEnd;
         // Copies of what is merged may still come, and would be taken for new ones.
-        if waits || session.moving.seen.until.is_some() || !session.moving.fragments.is_empty() {
+        if waits || session.moving.remembers() || session.moving.is_importing() {
             return;
         }
         self.recall_shares(no, now);

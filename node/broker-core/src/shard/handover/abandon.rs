@@ -2,7 +2,7 @@
 //!
 //! The session continues without the segment and loses what only that segment held. The shard
 //! counts segments, because the number of lost messages is unknown. With session replicas, it first
-//! [asks other nodes](crate::shard::replication::recovery_request) for the data. If the node does
+//! [asks other nodes](crate::shard::handover::recovery_request) for the data. If the node does
 //! return with its disk, it reminds the owner of the segment as any
 //! [source](crate::shard::handover::source) does, and the messages arrive late.
 
@@ -12,19 +12,19 @@ use crate::shard::Shard;
 use crate::shard::api::SessionNo;
 
 impl Shard {
-    /// A node is forgotten: a session that pulls logs from it goes on without.
+    /// A node is forgotten: a session that pulls segments from it goes on without.
     pub(super) fn forget_logs(&mut self, no: SessionNo, node: NodeKey, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
-        let of_node = session.moving.fragments.keys().filter(|log| log.node == node);
+        let of_node = session.moving.segments.keys().filter(|log| log.node == node);
         for log in of_node.copied().collect::<Vec<Claim>>() {
             self.forget_log(no, log, now);
         }
     }
 
-    /// Goes on without an older log; if it was to say what the session is, its homes do.
+    /// Goes on without an older segment; if it was to say what the session is, its registry replicas do.
     pub(super) fn forget_log(&mut self, no: SessionNo, log: Claim, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
-        if !session.moving.fragments.contains_key(&log) {
+        if !session.moving.segments.contains_key(&log) {
             return;
         }
         if self.search_before_end(no, log, now) {
@@ -32,16 +32,16 @@ impl Shard {
             return self.segment_heard(no, log, now);
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        if session.moving.claiming == Some(log) {
+        if session.moving.claiming() == Some(log) {
             self.serve_without_owner(no, true, now);
         }
-        // What was planned for it alone will not come by its log.
+        // What was planned for it alone will not come by its segment.
         self.shared.arrivals.forget(no);
         if let Some(moves) = self.sessions.get_mut(&no).and_then(|it| it.moving.kept()) {
             moves.forget_arrival();
         }
         self.shared.counters.handover_forgotten(1);
         tracing::info!(log = %log, "dropped a log segment of a decommissioned node");
-        self.fragment_finished(no, log, false, now);
+        self.segment_finished(no, log, false, now);
     }
 }

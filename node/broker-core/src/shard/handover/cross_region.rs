@@ -1,7 +1,7 @@
 //! Prevents duplicates when a session from another region overtakes copies of messages that it
 //! already received there (`docs/design/sessions.md#between-regions`).
 //!
-//! Messages that other regions accepted before the session arrived are left to its older log
+//! Messages that other regions accepted before the session arrived are left to its older segment
 //! segments ([`arrivals`](crate::arrivals)) until all regions are swept. Only then may those
 //! segments close, so a slow clock causes a detour but loses no message.
 
@@ -19,7 +19,7 @@ impl Shard {
     pub(in crate::shard) fn note_arrival(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
         self.shared.arrivals.note(no);
-        let logs = &session.moving.fragments;
+        let logs = &session.moving.segments;
         let abroad = logs.keys().find(|log| self.shared.places.is_abroad(log.node));
         let stay_open = logs.values().all(|log| log.import.routed_again().is_none());
         if let Some(log) = abroad.filter(|_| stay_open && !Mutation::CopiesCrossLate.is_on()) {
@@ -38,17 +38,18 @@ impl Shard {
         }
     }
 
-    /// Whether the older logs of a session must not close yet. Of an open trail a next owner hears from them.
+    /// Whether the older segments of a session must not close yet. Of an open trail a next owner hears from them.
     pub(super) fn keeps_logs_open(&self, no: SessionNo) -> bool {
-        self.trails.is_open(no) || self.shared.arrivals.crossed_at(no).is_some()
+        self.barriers.is_open(no) || self.shared.arrivals.crossed_at(no).is_some()
     }
 
     /// Tells them what was withheld for that.
     pub(super) fn say_routed(&mut self, no: SessionNo, now: Now) {
         let session = self.sessions.get(&no).filter(|session| !session.is_sealed());
-        let logs = session.into_iter().flat_map(|session| &session.moving.fragments);
-        let withheld: Vec<_> =
-            logs.filter_map(|(log, state)| Some((*log, state.import.routed_again()?))).collect();
+        let logs = session.into_iter().flat_map(|session| &session.moving.segments);
+        let withheld: Vec<_> = logs
+            .filter_map(|(log, segment)| Some((*log, segment.import.routed_again()?)))
+            .collect();
         for (log, routed) in withheld {
             self.act(no, log, vec![routed], now);
         }

@@ -24,8 +24,10 @@ use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::session::Entry;
 use verge_storage::key::LANE_IMPORTED;
 
+use super::machine::SegmentEvent;
+use super::segment::Segment;
+use super::state::Moves;
 use crate::shard::handover::held_packets::HeldPackets;
-use crate::shard::handover::state::{Fragment, Moves};
 
 /// What a session keeps while messages may be in doubt.
 #[derive(Debug)]
@@ -33,38 +35,38 @@ pub(crate) struct Doubt {
     /// Where QoS 2 messages came from while some segment was unheard. One entry for each at most.
     pub(super) origins: FxHashMap<MessageId, Origin>,
     /// The segment whose header lists the packet ids that the client may repeat.
-    pub(crate) ids_from: Option<Claim>,
+    pub(super) ids_from: Option<Claim>,
     /// The segments whose ids are awaited next, latest first, if that one has no list to give.
-    pub(crate) ids_from_before: BTreeSet<Claim>,
+    pub(super) ids_from_before: BTreeSet<Claim>,
     /// Received ids that hold only if the node of `ids_from` did not let the client reuse them.
     pub(super) unsure_ids: Vec<u16>,
     /// Set while the client may have been served by a node of which no segment is known.
-    pub(crate) resume: Option<Resume>,
+    pub(super) resume: Option<Resume>,
     /// When the session was read after a restart, unless a rival was learnt of since. The client had
     /// left all other nodes by then, so they cannot have sent it what was accepted later.
-    pub(crate) restored_at: Option<Millis>,
-    pub(in crate::shard) held: HeldPackets,
+    pub(super) restored_at: Option<Millis>,
+    pub(super) held: HeldPackets,
     /// How many packets were held when the last connection ended. Its client will repeat them.
     pub(super) unanswered: usize,
     /// Whether later QoS 2 messages wait behind those in doubt until the session's hold ends: the node
     /// with the conflicting claim is expected to answer within a round trip.
     pub(super) is_brief: bool,
     /// When the limit ends a doubt next, if anything waits.
-    pub(crate) until: Option<Millis>,
+    pub(super) until: Option<Millis>,
 }
 
 /// A connection to a session that never left this node, as far as it knows.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Resume {
-    pub(in crate::shard) since: Millis,
+    pub(super) since: Millis,
     /// The session's epoch before it.
-    pub(in crate::shard) epoch: Epoch,
+    pub(super) epoch: Epoch,
     /// This node's own publications are in doubt before this place in its queues: it may have forwarded them.
-    pub(in crate::shard) own_before: u64,
+    pub(super) own_before: u64,
     /// The last question to the registry. `None` if the doubt began later than the connection.
-    pub(in crate::shard) ticket: Option<u64>,
+    pub(super) ticket: Option<u64>,
     /// Whether later QoS 2 messages wait behind those in doubt: not for long, and not while a node is silent.
-    pub(in crate::shard) keeps_order: bool,
+    pub(super) keeps_order: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -116,8 +118,8 @@ impl Doubt {
     }
 
     /// The awaited segment has no list of packet ids: turns to the latest other that may have one.
-    pub(super) fn await_next_ids(&mut self, logs: &BTreeMap<Claim, Box<Fragment>>) {
-        let has_given = |it: &Fragment| it.has_given_ids && it.received.is_none();
+    pub(super) fn await_next_ids(&mut self, logs: &BTreeMap<Claim, Box<Segment>>) {
+        let has_given = |it: &Segment| it.state.has_given_ids() && it.received.is_none();
         self.ids_from_before.retain(|log| !logs.get(log).is_some_and(|it| has_given(it)));
         self.ids_from = self.ids_from_before.pop_last();
     }
@@ -133,8 +135,11 @@ impl Doubt {
 
 impl Moves {
     /// The segments whose nodes may have sent the client messages that this node does not know of.
-    pub(super) fn unheard(&self) -> impl Iterator<Item = (Claim, &Fragment)> {
-        self.fragments.iter().filter(|(_, it)| !it.is_heard).map(|(log, it)| (*log, &**it))
+    pub(super) fn unheard(&self) -> impl Iterator<Item = (Claim, &Segment)> {
+        self.segments
+            .iter()
+            .filter(|(_, it)| !it.state.is_history_known())
+            .map(|(log, it)| (*log, &**it))
     }
 
     /// Whether any message to the client can be in doubt.
@@ -150,8 +155,8 @@ impl Moves {
         let is_imported = entry.order.lane == LANE_IMPORTED;
         let origin = self.doubt.origins.get(&entry.name());
         let is_recent = self.doubt.restored_at.is_some() && matches!(origin, Some(Origin::Recent));
-        let has_rival =
-            self.doubt.resume.is_some() || !is_recent && self.unheard().any(|(_, it)| it.is_rival);
+        let has_rival = self.doubt.resume.is_some()
+            || !is_recent && self.unheard().any(|(_, it)| it.state.conflicts());
         let was_forwarded = self.doubt.resume.is_some_and(|it| entry.order.seq < it.own_before);
         if was_forwarded || has_rival && (is_imported || entry.message.id.node != here) {
             return true;
@@ -167,7 +172,7 @@ impl Moves {
 
     /// Messages that were routed before the session arrived can no longer be told from new ones.
     pub(crate) fn forget_arrival(&mut self) {
-        self.fragments.values_mut().for_each(|state| state.is_rival = true);
+        self.segments.values_mut().for_each(|segment| segment.state.apply(SegmentEvent::Conflicts));
         self.doubt.restored_at = None;
     }
 
@@ -181,8 +186,8 @@ impl Moves {
         if self.unheard().next().is_some() {
             // When a session returns to a node, its last segment there gets what is late for all earlier ones.
             let has_returned = log.node == here
-                || self.fragments.keys().any(|it| it.node == log.node && *it != log);
-            let is_late = self.fragments.get(&log).is_some_and(|state| state.sealed_at < at);
+                || self.segments.keys().any(|it| it.node == log.node && *it != log);
+            let is_late = self.segments.get(&log).is_some_and(|segment| segment.sealed_at < at);
             let is_older = at.lane == LANE_IMPORTED || has_returned && is_late;
             let from_epoch = if is_older { 0 } else { log.epoch };
             self.doubt.origins.insert(name, Origin::Segment { log, from_epoch });

@@ -6,6 +6,7 @@ use verge_mqtt_proto::session::{Entry, InflightState, OrderKey};
 use verge_mqtt_proto::{InboundPublish, PacketId, QoS, ReasonCode};
 use verge_storage::key::LANE_IMPORTED;
 
+use super::machine::SegmentEvent;
 use crate::debts;
 use crate::shard::Shard;
 use crate::shard::api::{Delivery, SessionNo};
@@ -173,8 +174,10 @@ impl Shard {
     /// when the node fell silent, so that it does not begin again with each handover.
     fn doubt_ends(&self, session: &Session) -> impl Iterator<Item = (Option<Claim>, Millis)> {
         let (moves, silences) = (&session.moving, &self.shared.silences);
-        let logs = moves.fragments.iter();
-        let logs = logs.filter(|(log, it)| !it.is_heard || moves.doubt.ids_from == Some(**log));
+        let logs = moves.segments.iter();
+        let logs = logs.filter(|(log, it)| {
+            !it.state.is_history_known() || moves.doubt.ids_from == Some(**log)
+        });
         let logs = logs.map(|(log, it)| (Some(*log), it.since, silences.since(log.node)));
         let cut_off = silences.latest().filter(|_| self.peers.is_empty());
         let resume = moves.doubt.resume.map(|resume| (None, resume.since, cut_off));
@@ -192,8 +195,8 @@ impl Shard {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let moves = session.moving.change();
         for log in &over {
-            match log.and_then(|log| moves.fragments.get_mut(&log)) {
-                Some(state) => state.is_heard = true,
+            match log.and_then(|log| moves.segments.get_mut(&log)) {
+                Some(segment) => segment.state.apply(SegmentEvent::HistoryKnown),
                 None => moves.doubt.resume = None,
             }
             if moves.doubt.ids_from.take_if(|from| Some(*from) == *log).is_some() {
@@ -282,7 +285,7 @@ impl Shard {
 
     /// Another node may have served the session. If it has routes here, marks what is queued as in doubt,
     /// and returns true.
-    pub(in crate::shard) fn mark_rivalled(&mut self, no: SessionNo, now: Now) -> bool {
+    pub(in crate::shard) fn mark_conflicting(&mut self, no: SessionNo, now: Now) -> bool {
         let is_routed = |it: &&mut Session| it.subscriptions.keys().next().is_some();
         let Some(session) = self.sessions.get_mut(&no).filter(is_routed) else { return false };
         let before = session.moving.doubt.resume;
@@ -312,10 +315,10 @@ impl Shard {
         let queued = session.outbound.take_where(is_due);
         for (name, message) in sent {
             let order = session.import_order(None, &message);
-            session.outbound.move_inflight(name, order, |entry, id, state| {
+            session.outbound.move_inflight(name, order, |entry, id, segment| {
                 debts::move_entry(no, entry, order, now, batch);
                 if entry.marked {
-                    debts::put_inflight(no, entry, id, state == InflightState::Released, batch);
+                    debts::put_inflight(no, entry, id, segment == InflightState::Released, batch);
                 }
             });
         }

@@ -286,7 +286,8 @@ impl Shard {
     /// way already.
     pub(super) fn can_be_offered(&self, no: SessionNo) -> bool {
         self.sessions.get(&no).is_some_and(|session| {
-            let still = session.moving.claiming.is_none() && session.moving.superseded.is_none();
+            let still =
+                session.moving.claiming().is_none() && session.moving.superseded().is_none();
             let here = !session.is_sealed() && session.pending.is_none();
             session.is_durable() && still && here && !self.offers.contains(no)
         })

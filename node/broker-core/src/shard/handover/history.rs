@@ -15,7 +15,7 @@ use crate::shard::api::SessionNo;
 use crate::shard::session::{Ownership, Session};
 use crate::shared::NodeShared;
 
-/// Handovers that are noted while they run. A shard may have more: a log waits for its linger, half
+/// Handovers that are noted while they run. A shard may have more: a segment waits for its linger, half
 /// a minute, and a thousand sessions a second come; those beyond it are counted but not listed.
 const RUNNING_MAX: usize = 32_768;
 
@@ -49,18 +49,18 @@ impl Side {
     }
 }
 
-/// A handover of one log of a session, for the operator.
+/// A handover of one segment of a session, for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HandoverView {
     /// Whose session.
     pub client: ClientKey,
-    /// The claim under which the log was written.
+    /// The claim under which the segment was written.
     pub fragment: Claim,
     /// The claim for which it moves, as far as it is known here.
     pub claim: Claim,
     /// Which part this node has.
     pub side: Side,
-    /// The node that gives the log.
+    /// The node that gives the segment.
     pub from: NodeKey,
     /// The node that takes it.
     pub to: NodeKey,
@@ -74,7 +74,7 @@ pub struct HandoverView {
     pub age: Duration,
     /// Until the client was served, if one waited and was.
     pub served_after: Option<Duration>,
-    /// Until all that the log held when it was sealed was here.
+    /// Until all that the segment held when it was sealed was here.
     pub imported_after: Option<Duration>,
     /// Entries that were taken, or that the new owner has taken.
     pub entries: u64,
@@ -105,7 +105,7 @@ struct Note {
 }
 
 impl Journal {
-    /// A log of a session begins to move. `began` is when the client came, if it is known.
+    /// A segment of a session begins to move. `began` is when the client came, if it is known.
     pub(in crate::shard) fn begins(
         &mut self,
         session: &Session,
@@ -133,9 +133,9 @@ impl Journal {
         }
     }
 
-    /// The client of a session is served while logs of it are on their way.
+    /// The client of a session is served while segments of it are on their way.
     pub(in crate::shard) fn served(&mut self, session: &Session, shared: &NodeShared, now: Now) {
-        for fragment in session.moving.fragments.keys() {
+        for fragment in session.moving.segments.keys() {
             if let Some(note) = self.note(session, *fragment, Side::Taking)
                 && note.served.is_none()
             {
@@ -159,7 +159,7 @@ impl Journal {
         }
     }
 
-    /// All that a log held when it was sealed is here.
+    /// All that a segment held when it was sealed is here.
     pub(super) fn imported(
         &mut self,
         session: &Session,
@@ -175,7 +175,7 @@ impl Journal {
         }
     }
 
-    /// A log moves no more.
+    /// A segment moves no more.
     pub(super) fn ends(
         &mut self,
         client: &ClientKey,
@@ -190,7 +190,7 @@ impl Journal {
         }
     }
 
-    /// `handover.doubt_max` has released so many messages that waited for a log's node.
+    /// `handover.doubt_max` has released so many messages that waited for a segment's node.
     pub(super) fn released(&mut self, session: &Session, fragment: Claim, count: usize, now: Now) {
         let note = Note {
             claim: session.claim,
@@ -267,16 +267,16 @@ impl Shard {
     /// What a session claims is asked for.
     pub(super) fn note_claims(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
-        for fragment in session.moving.fragments.keys() {
+        for fragment in session.moving.segments.keys() {
             let claims = (*fragment, session.claim);
             self.journal.begins(session, claims, Side::Taking, now.mono, now);
         }
-        if !session.moving.fragments.is_empty() {
+        if !session.moving.segments.is_empty() {
             self.tidy_journal(now);
         }
     }
 
-    /// Looks whether the next few handovers still run. A vehicle that passes is gone before its old log closes.
+    /// Looks whether the next few handovers still run. A vehicle that passes is gone before its old segment closes.
     pub(super) fn tidy_journal(&mut self, now: Now) {
         for _ in 0..TIDIED {
             let after = self.journal.tidied.take().map_or(Bound::Unbounded, Bound::Excluded);
@@ -293,14 +293,14 @@ impl Shard {
         }
     }
 
-    /// So many entries of a log were taken.
+    /// So many entries of a segment were taken.
     pub(super) fn note_entries(&mut self, no: SessionNo, fragment: Claim, count: usize) {
         if let Some(session) = self.sessions.get(&no) {
             self.journal.entries(session, fragment, Side::Taking, count);
         }
     }
 
-    /// All that a log held when it was sealed is here.
+    /// All that a segment held when it was sealed is here.
     pub(super) fn note_imported(&mut self, no: SessionNo, fragment: Claim, now: Now) {
         if let Some(session) = self.sessions.get(&no) {
             self.journal.imported(session, fragment, &self.shared, now);
@@ -330,7 +330,7 @@ impl Shard {
         match side {
             Side::Taking => {
                 let session = self.sessions.get(&self.open_of(client)?)?;
-                session.moving.fragments.contains_key(fragment).then(|| note.taking())
+                session.moving.segments.contains_key(fragment).then(|| note.taking())
             }
             Side::Giving => {
                 let no = self.sealed.get(&(client.clone(), *fragment))?;

@@ -52,7 +52,7 @@ enum Verdict {
 impl Intent {
     /// The intent behind a session's request for `log`.
     pub(super) fn of(session: &Session, log: Claim, now: Now) -> Self {
-        let answers = session.moving.fragments.get(&log).and_then(|state| state.question);
+        let answers = session.moving.segments.get(&log).and_then(|segment| segment.question);
         Self { sent_at: now.wall, is_abandoned: is_abandoned(session, log), answers }
     }
 
@@ -71,7 +71,7 @@ impl Intent {
 
 fn is_abandoned(session: &Session, log: Claim) -> bool {
     let has_client = session.conn.is_some() || session.pending.is_some();
-    session.moving.claiming == Some(log) && !session.moving.offered && !has_client
+    session.moving.claiming() == Some(log) && !session.moving.state.is_offered() && !has_client
 }
 
 /// Encodes a frame with a value behind it.
@@ -116,7 +116,7 @@ impl Shard {
         let since = if conn.is_waiting() { now.wall } else { conn.connected_at };
         let offset = self.shared.clock_offset(from).unwrap_or(0);
         // A third node has claimed it too, and may serve the client.
-        let has_rival = session.moving.superseded.is_some_and(|by| by.node != from);
+        let has_rival = session.moving.superseded().is_some_and(|by| by.node != from);
         let is_registered = session.entry.is_some();
         let refusal = |why| HandoverFrame { body: Body::Refused(why), ..frame.clone() };
         let answer = match suffix_of::<Intent>(frame, bytes)?.judge((id, since), offset, now) {
@@ -147,8 +147,8 @@ impl Shard {
         let session = self.open_of(client).and_then(|no| self.sessions.get_mut(&no));
         let Some(session) = session.filter(|it| it.claim == claim) else { return };
         let is_wanted = !is_abandoned(session, log);
-        let Some(state) = session.moving.fragment_mut(log) else { return };
-        let is_new = state.question.replace(question) != Some(question);
+        let Some(segment) = session.moving.segment_mut(log) else { return };
+        let is_new = segment.question.replace(question) != Some(question);
         self.import(client, log, claim, now, |import| {
             import.handle_refused(Refusal::Busy, now.mono);
             if is_new && is_wanted { import.handle_peer_up(now.mono) } else { Vec::new() }

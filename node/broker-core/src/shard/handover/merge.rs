@@ -24,7 +24,7 @@ use crate::shard::turn::Effect;
 use crate::shared::NodeShared;
 
 impl Shard {
-    /// Takes an entry of an older log, or says why it is settled at once.
+    /// Takes an entry of an older segment, or says why it is settled at once.
     pub(super) fn take_entry(
         &mut self,
         no: SessionNo,
@@ -56,7 +56,7 @@ impl Shard {
         let may_wait = !again && moves.hold_until.is_some();
         let place = is_in_line(transfer.id, transfer.share.is_some())
             .then(|| moves.straight.note_in_log(log, &transfer, may_wait, self.config.node));
-        // Another log may have brought it before its line came straight.
+        // Another segment may have brought it before its line came straight.
         let is_imported = || {
             again
                 && session.moving.sorts()
@@ -93,7 +93,7 @@ impl Shard {
             let free = |(id, _): &(PacketId, _)| session.outbound.inflight(*id).is_none();
             let Some((id, _)) = inflight.filter(free) else { return Ok(Some(Settled::HadAlready)) };
             if let Some(copy) = session.outbound.take_queued(name) {
-                // What the client may have seen under the giver's packet id goes on under that
+                // What the client may have seen under the source's packet id goes on under that
                 // id; the copy that was not sent yet gives way to it.
                 self.shared.ledger.settle(Settled::HadAlready, copy.message.class, 1);
                 debts::delete(no, &copy, &mut self.turn.batch);
@@ -116,7 +116,7 @@ impl Shard {
         if let Some(group) =
             share.as_deref().filter(|it| inflight.is_none() && has_left(session, it))
         {
-            // Under its own name it would be taken for a copy, should it come back by another log.
+            // Under its own name it would be taken for a copy, should it come back by another segment.
             let mut record = transfer.message.clone();
             record.id = self.shared.next_will_id();
             let message = message_from_afar(record, self.shared.next_message_id())?;
@@ -149,7 +149,7 @@ impl Shard {
             qos: QoS::from_bits(transfer.qos).unwrap_or(message.qos),
             retain: transfer.retain,
             subscription_ids: SmallVec::from_vec(transfer.subscription_ids),
-            // Its stream was one of the giver's connection.
+            // Its stream was one of the source's connection.
             tag: StreamTag::CONTROL,
             stored: if session.is_durable() { Stored::Whole } else { Stored::Nowhere },
             marked: inflight.is_some() && session.is_durable(),
@@ -204,7 +204,7 @@ impl Shard {
                 && let Some(entry) = session.outbound.release_unsent(*id, *name)
                 && entry.marked
             {
-                // A yet older log has it in flight: a PUBLISH would be a new message to the client.
+                // A yet older segment has it in flight: a PUBLISH would be a new message to the client.
                 debts::put_inflight(no, entry, *id, true, batch);
             }
         }
@@ -224,7 +224,7 @@ impl Shard {
         });
     }
 
-    /// Whether a message that came before, by way of an older log, takes the place of its copy here:
+    /// Whether a message that came before, by way of an older segment, takes the place of its copy here:
     /// that came by way of this node's own routes, and so in the order in which it was published,
     /// while the other was put behind what was on its way then.
     pub(in crate::shard) fn gives_way(&mut self, delivery: &Delivery) -> bool {
@@ -241,7 +241,7 @@ impl Shard {
     }
 }
 
-/// `late` has its place at the end of the queue. If a log brought later messages of its line before, these go
+/// `late` has its place at the end of the queue. If a segment brought later messages of its line before, these go
 /// behind it, with all of their publisher that follows them.
 pub(super) fn put_behind(
     session: &mut Session,
@@ -266,25 +266,25 @@ pub(super) fn put_behind(
     }
 }
 
-/// Whether an entry came to a sealed log for a filter that the client has given up since: "it MUST stop adding any new
-/// messages which match the Topic Filters" [MQTT-3.10.4-2], and the log's node does not hear of that.
+/// Whether an entry came to a sealed segment for a filter that the client has given up since: "it MUST stop adding any new
+/// messages which match the Topic Filters" [MQTT-3.10.4-2], and the segment's node does not hear of that.
 fn is_unsubscribed(session: &Session, log: Claim, entry: &TransferEntry) -> bool {
     let moves = &session.moving;
     let is_late =
-        moves.fragments.get(&log).is_some_and(|it| !it.gathered && it.sealed_at < entry.cursor);
+        moves.segments.get(&log).is_some_and(|it| !it.is_recovered && it.sealed_at < entry.cursor);
     let topic = &*entry.message.topic;
     let wants = |filter: &TopicFilter| matches(FilterParts::of(filter.as_str()).filter, topic);
     // A group's message would be lost to the group. Until its last owner has spoken, not all filters are known.
     is_late
         && entry.share.is_none()
-        && moves.claiming.is_none()
+        && moves.claiming().is_none()
         && !session.subscriptions.contains_key(topic)
         && !session.wanted().any(wants)
 }
 
 /// Whether a session is known to be no member of a group any more.
 fn has_left(session: &Session, group: &TopicFilter) -> bool {
-    session.moving.claiming.is_none()
+    session.moving.claiming().is_none()
         && !session.wanted().any(|filter| filter == group)
         && !Mutation::GroupNotLeft.is_on()
 }
@@ -297,7 +297,7 @@ fn is_of(entry: &Entry, publisher: &str, class: Class) -> bool {
 }
 
 /// The publisher of `next` went from a node that sends straight to one that does not yet. What waits of
-/// the first, and stands before `next` in the log, goes among what is imported, as `next` does or did.
+/// the first, and stands before `next` in the segment, goes among what is imported, as `next` does or did.
 fn bring_forward(
     session: &mut Session,
     (log, here): (Claim, NodeKey),
@@ -306,7 +306,7 @@ fn bring_forward(
     batch: &mut Batch,
 ) {
     let straight = &session.moving.straight;
-    // All logs of one node take their places from one counter.
+    // All segments of one node take their places from one counter.
     let came_before = |entry: &Entry| log.node == here && entry.order < order_of(next.cursor);
     let earlier = session.outbound.take_where(|entry| {
         entry.order.lane == LANE_OWN

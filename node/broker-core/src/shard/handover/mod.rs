@@ -4,8 +4,8 @@
 //! epoch, the source seals its segment, and the target pulls it. `docs/design/sessions.md` has the
 //! design.
 //!
-//! Owns the `Shard` fields `sealed`, `flushing`, `importing`, `settling`, `pull_window`, `walks`,
-//! `trails`, `peers`, `offers`, `drain`, `steering` and `journal`. Called by `dispatch` with other
+//! Owns the `Shard` fields `sealed`, `flushing`, `importing`, `settling`, `pull_window`, `peer_events`,
+//! `barriers`, `peers`, `offers`, `drain`, `steering` and `journal`. Called by `dispatch` with other
 //! nodes' frames, timers and commits; by `session`, `registry`, `offline` and `replication` to
 //! start or answer a claim; by `publish`, `delivery` and `connection` to keep message order; by
 //! `admin` for its views; and by `Shard::end_turn` to steer clients.
@@ -13,10 +13,19 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `target` | the new owner: claim, request, import |
+//! | `conflicts` | resolves conflicting claims |
+//! | `resume` | asks them in the background when a client resumes here |
+//! | `roaming_token` | a client's hint at the previous owner |
+//! | `unreachable` | handles a CONNECT whose owner does not answer |
+//! | `recovery_request` | asks other nodes for a silent node's session |
 //! | `storing` | stores what it has pulled |
 //! | `source` | the old owner: seal, send, delete |
 //! | `intent` | keeps a claim that no client waits for from closing a connection |
-//! | `state` | a session's state while it moves |
+//! | `machine` | the phases of a move and of a segment, and all their transitions |
+//! | `state`, `segment` | a session's state while it moves, private to this folder |
+//! | `facade` | what other folders may ask and tell it |
+//! | `listing` | the segments as rows and headers list them |
+//! | `answers` | combines the answers of the source and of the registry |
 //! | `sealed` | the index of sealed segments |
 //! | `requests` | sends segment requests within the pull window |
 //! | `pull_window` | limits concurrent requests to one node |
@@ -40,16 +49,21 @@
 //! | `history` | running and recent handovers, for the operator |
 
 mod abandon;
+mod answers;
 mod completed;
+mod conflicts;
 mod cross_region;
 pub(super) mod doubt;
 mod doubt_wait;
 pub(super) mod drain;
+mod facade;
 mod held_packets;
 pub mod history;
 mod hold_back;
 mod intent;
 mod late_retained;
+mod listing;
+mod machine;
 mod merge;
 pub(super) mod offer;
 pub(super) mod peer_events;
@@ -57,11 +71,16 @@ mod places;
 pub(super) mod publish_barrier;
 pub(super) mod pull_window;
 mod qos2_ids;
+pub(super) mod recovery_request;
 pub(super) mod reorder;
 mod requests;
+mod resume;
+pub(super) mod roaming_token;
 pub(super) mod sealed;
+mod segment;
 pub(super) mod source;
 pub(super) mod state;
 pub(super) mod steer;
 mod storing;
 pub(super) mod target;
+pub(super) mod unreachable;

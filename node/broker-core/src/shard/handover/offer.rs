@@ -22,9 +22,11 @@ use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::handover::{Body, HandoverFrame, Offer, Refusal, SealedHeader};
 use verge_model::{Claim, ClientKey, Millis, NodeKey, Now, UnixMillis};
 
+use super::machine::MoveEvent;
+use super::segment::Segment;
+use super::state::Pace;
 use crate::places::Next;
 use crate::shard::api::{ConnId, SessionNo};
-use crate::shard::handover::state::{Fragment, Pace};
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::session::will::SessionWill;
 use crate::shard::{Lookup, Shard, Timer};
@@ -154,10 +156,10 @@ impl Shard {
         }
         let ticket = self.number();
         let offered = Box::new(Offered { client, fragment, offer });
-        self.ask_homes(ticket, Lookup::Offered(offered), now);
+        self.ask_registry(ticket, Lookup::Offered(offered), now);
     }
 
-    /// The homes of a session that is offered said who has it: it is claimed, unless it has gone on.
+    /// The registry replicas of a session that is offered said who has it: it is claimed, unless it has gone on.
     pub(in crate::shard) fn take_offered(
         &mut self,
         offered: Offered,
@@ -191,7 +193,7 @@ impl Shard {
         let Some(no) = self.open_of(&client) else { return };
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.pending = None;
-        session.moving.change().offered = true;
+        session.moving.change().state.apply(MoveEvent::Offered);
         self.park(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let away = Duration::from_secs(u64::from(offer.away_secs));
@@ -208,13 +210,13 @@ impl Shard {
         self.arm(no);
     }
 
-    /// The client of a session comes while an older log is still on its way: that goes first, as if the
-    /// log had begun to come with the client.
+    /// The client of a session comes while an older segment is still on its way: that goes first, as if the
+    /// segment had begun to come with the client.
     pub(in crate::shard) fn hold_again(&mut self, no: SessionNo, now: Now) {
         let hold = now.mono + self.config.handover_hold;
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let comes = |log: &Fragment| !log.import.is_asking() && !log.import.is_caught_up();
-        if session.moving.fragments.values().any(|log| comes(log)) {
+        let comes = |log: &Segment| !log.import.is_asking() && !log.import.is_caught_up();
+        if session.moving.segments.values().any(|log| comes(log)) {
             let moves = session.moving.change();
             (moves.hold_until, moves.pace) = (Some(hold), Pace::default());
             session.hold();
@@ -224,8 +226,11 @@ impl Shard {
     /// What a session was that came before its client: its Will is this node's to publish, should the
     /// client not come.
     pub(super) fn take_will(&mut self, no: SessionNo, header: &SealedHeader, now: Now) {
-        let Some(session) = self.sessions.get_mut(&no).filter(|s| s.moving.offered) else { return };
-        session.moving.change().offered = false;
+        let Some(session) = self.sessions.get_mut(&no).filter(|s| s.moving.state.is_offered())
+        else {
+            return;
+        };
+        session.moving.change().state.apply(MoveEvent::WillTaken);
         if session.conn.is_some() || session.pending.is_some() {
             return;
         }

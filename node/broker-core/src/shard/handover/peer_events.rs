@@ -24,16 +24,16 @@ pub(in crate::shard) struct PeerEvents(BTreeMap<NodeKey, Walk>);
 #[derive(Debug)]
 struct Walk {
     news: News,
-    /// The last of the sessions with logs to pull that was looked at.
+    /// The last of the sessions with segments to pull that was looked at.
     after: Bound<SessionNo>,
-    /// Sessions whose logs wait for the node to come for them; they are last.
+    /// Sessions whose segments wait for the node to come for them; they are last.
     to_remind: VecDeque<SessionNo>,
 }
 
 /// What happened to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum News {
-    /// `asked`: for how many logs of silent nodes it was asked so far.
+    /// `asked`: for how many segments of silent nodes it was asked so far.
     Linked {
         asked: usize,
     },
@@ -47,14 +47,14 @@ impl PeerEvents {
 }
 
 impl Shard {
-    /// A link leads to a node that may hold logs of our sessions, or be waited for by logs that are here.
+    /// A link leads to a node that may hold segments of our sessions, or be waited for by segments that are here.
     pub(in crate::shard) fn peer_up(&mut self, peer: NodeKey, now: Now) {
         // Logs that it has from now on are not given up.
-        if self.walks.0.get(&peer).is_some_and(|walk| walk.news == News::Forgotten) {
+        if self.peer_events.0.get(&peer).is_some_and(|walk| walk.news == News::Forgotten) {
             self.walk(peer, usize::MAX, now);
         }
         self.peers.insert(peer);
-        self.apart.miss_no_more(peer);
+        self.partition.miss_no_more(peer);
         self.pull_window.reset(peer);
         self.waiting.forget(peer);
         let to_remind = self.logs_waiting_for(peer).into();
@@ -62,26 +62,26 @@ impl Shard {
         self.ask_all_again(now);
     }
 
-    /// A node is forgotten: sessions that pull logs from it go on without.
+    /// A node is forgotten: sessions that pull segments from it go on without.
     pub(in crate::shard) fn peer_forgotten(&mut self, node: NodeKey, now: Now) {
-        self.apart.miss_no_more(node);
+        self.partition.miss_no_more(node);
         self.begin_walk(node, News::Forgotten, VecDeque::new(), now);
     }
 
     /// Goes on with a walk, for as long as so many rows of a queue would take.
     pub(in crate::shard) fn walk_in_turn(&mut self, rows_max: usize, now: Now) {
-        if let Some(node) = self.walks.0.keys().next().copied() {
+        if let Some(node) = self.peer_events.0.keys().next().copied() {
             self.walk(node, rows_max.div_ceil(ROWS_A_SESSION), now);
         }
     }
 
     fn begin_walk(&mut self, node: NodeKey, news: News, to_remind: VecDeque<SessionNo>, now: Now) {
-        self.walks.0.insert(node, Walk { news, after: Bound::Unbounded, to_remind });
+        self.peer_events.0.insert(node, Walk { news, after: Bound::Unbounded, to_remind });
         self.walk(node, FIRST_PIECE, now);
     }
 
     fn walk(&mut self, node: NodeKey, sessions_max: usize, now: Now) {
-        let Some(mut walk) = self.walks.0.remove(&node) else { return };
+        let Some(mut walk) = self.peer_events.0.remove(&node) else { return };
         for _ in 0..sessions_max {
             if let Some(&no) = self.importing.range((walk.after, Bound::Unbounded)).next() {
                 walk.after = Bound::Excluded(no);
@@ -99,6 +99,6 @@ impl Shard {
                 return;
             }
         }
-        self.walks.0.insert(node, walk);
+        self.peer_events.0.insert(node, walk);
     }
 }

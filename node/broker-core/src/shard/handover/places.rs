@@ -1,13 +1,13 @@
 //! Keeps the imported messages of a line in the order of their identifiers.
 //!
-//! Their places come from their stamps, so that several logs interleave by time. But a stamp falls when
+//! Their places come from their stamps, so that several segments interleave by time. But a stamp falls when
 //! a clock is set back, and that of a retained message may be ahead. Identifiers only grow.
 
 use std::collections::BTreeMap;
 
 use verge_model::MessageId;
 
-/// Most places that are remembered of a line: some chunks of each of its logs.
+/// Most places that are remembered of a line: some chunks of each of its segments.
 const PLACES_MAX: usize = 1_024;
 
 /// The places of the latest messages of one publisher at one node.

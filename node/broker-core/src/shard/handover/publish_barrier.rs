@@ -90,7 +90,7 @@ impl Shard {
         if to == self.config.node {
             return;
         }
-        let earlier = self.trails.0.contains_key(&no) && !Mutation::EarlierTrailsUntold.is_on();
+        let earlier = self.barriers.0.contains_key(&no) && !Mutation::EarlierTrailsUntold.is_on();
         for word in earlier.then_some(TrailWord::Earlier).into_iter().chain([TrailWord::Open]) {
             let frame = Box::new(TrailFrame { client: client.clone(), hops: 0, word });
             self.turn.when_durable(Effect::Trail { to, frame });
@@ -114,14 +114,14 @@ impl Shard {
         let Some(no) = self.open_of(&client) else { return };
         let Some(session) = self.sessions.get(&no) else { return };
         // For an owner that is heard when the client has long been served it is too late.
-        let in_time = session.moving.claiming.is_some() || self.trails.0.contains_key(&no);
+        let in_time = session.moving.claiming().is_some() || self.barriers.0.contains_key(&no);
         match word {
             TrailWord::Open if in_time => {
                 self.open_trail(no, now).wait_for(from, 0);
             }
             TrailWord::Earlier if in_time => self.trail_unknown(no, now),
             TrailWord::Passed { carriers } => {
-                let Some(trail) = self.trails.0.get_mut(&no) else { return };
+                let Some(trail) = self.barriers.0.get_mut(&no) else { return };
                 trail.awaited.retain(|awaited| *awaited != (from, hops));
                 let goes_on = (hops < HOPS_MAX || WILL_HOPS.contains(&hops))
                     && !Mutation::CarriersNotAsked.is_on();
@@ -142,11 +142,12 @@ impl Shard {
 
     /// Ends the trail of a session, if nobody is left to be heard.
     pub(super) fn watch_trail(&mut self, no: SessionNo, now: Now) {
-        let (Some(trail), Some(session)) = (self.trails.0.get(&no), self.sessions.get(&no)) else {
+        let (Some(trail), Some(session)) = (self.barriers.0.get(&no), self.sessions.get(&no))
+        else {
             return;
         };
         let mut logs =
-            session.moving.fragments.iter().filter(|(log, _)| self.peers.contains(&log.node));
+            session.moving.segments.iter().filter(|(log, _)| self.peers.contains(&log.node));
         let unheard =
             trail.earlier && logs.any(|(_, log)| log.import.is_asking() && !log.is_silent());
         if trail.awaited.is_empty() && !unheard {
@@ -156,10 +157,10 @@ impl Shard {
 
     /// Who is out of reach is not waited for.
     pub(super) fn trails_lose(&mut self, peer: NodeKey, now: Now) {
-        for trail in self.trails.0.values_mut() {
+        for trail in self.barriers.0.values_mut() {
             trail.awaited.retain(|(node, _)| *node != peer);
         }
-        for no in self.trails.0.keys().copied().collect::<Vec<_>>() {
+        for no in self.barriers.0.keys().copied().collect::<Vec<_>>() {
             self.watch_trail(no, now);
         }
     }
@@ -183,7 +184,7 @@ impl Shard {
     ) -> Option<bool> {
         let waits =
             publish.qos != QoS::AtMostOnce || self.config.terms.publishes_will_on_takeover();
-        let trail = self.trails.0.get(&no).filter(|_| waits)?;
+        let trail = self.barriers.0.get(&no).filter(|_| waits)?;
         let rules = self.shared.rules.for_topic(publish.topic.as_str());
         if rules.class == Class::Safety
             || rules.scope == Scope::Node
@@ -196,7 +197,7 @@ impl Shard {
             return self.hold_for_trail(via.conn, no, now).then_some(false);
         };
         if self.is_within_capabilities(via, publish, now)
-            && let Some(trail) = self.trails.0.get_mut(&no)
+            && let Some(trail) = self.barriers.0.get_mut(&no)
         {
             trail.aside_bytes += packet.len() + size_of::<(Via, Aside)>();
             trail.aside.push((via, Aside::Publish(packet)));
@@ -214,13 +215,13 @@ impl Shard {
     ) -> bool {
         let leaves = input.first().is_some_and(|first| first >> 4 == PacketType::Disconnect as u8);
         let Some(no) = self.session_of(id).filter(|_| leaves) else { return false };
-        self.trails.0.get(&no).is_some_and(|trail| !trail.aside.is_empty())
+        self.barriers.0.get(&no).is_some_and(|trail| !trail.aside.is_empty())
             && self.hold_for_trail(id, no, now)
     }
 
     /// Whether the end of a stream waits behind what is set aside of it.
     pub(in crate::shard) fn finishes_behind_trail(&mut self, via: Via) -> bool {
-        let trail = self.session_of(via.conn).and_then(|no| self.trails.0.get_mut(&no));
+        let trail = self.session_of(via.conn).and_then(|no| self.barriers.0.get_mut(&no));
         let trail = trail.filter(|trail| trail.aside.iter().any(|(of, _)| *of == via));
         trail.map(|trail| trail.aside.push((via, Aside::Finished))).is_some()
     }
@@ -236,7 +237,7 @@ impl Shard {
     }
 
     fn open_trail(&mut self, no: SessionNo, now: Now) -> &mut Trail {
-        self.trails.0.entry(no).or_insert_with(|| {
+        self.barriers.0.entry(no).or_insert_with(|| {
             let until = now.mono + self.config.handover_hold;
             self.timers.set(until, Timer::Trail(no));
             Trail { until, ..Trail::default() }
@@ -244,7 +245,7 @@ impl Shard {
     }
 
     fn end_trail(&mut self, no: SessionNo, now: Now) {
-        let Some(trail) = self.trails.0.remove(&no) else { return };
+        let Some(trail) = self.barriers.0.remove(&no) else { return };
         self.timers.cancel(trail.until, Timer::Trail(no));
         self.shared.counters.publish_waited(
             trail.aside.iter().filter(|(_, it)| matches!(it, Aside::Publish(_))).count(),

@@ -12,7 +12,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use verge_mesh_proto::handover::Body;
 use verge_model::{Claim, ClientKey, Millis, NodeKey};
 
-/// Parts of logs that a node is asked for at once, by all shards together: half of what a lane of a link
+/// Parts of segments that a node is asked for at once, by all shards together: half of what a lane of a link
 /// takes, if each is as [long](crate::shard::handover::source) as it may be.
 const PARTS_MAX: usize = 64;
 
@@ -22,17 +22,17 @@ const SHORT_MAX: usize = 256;
 /// How long one may take. After that it is not waited for; its session asks again by itself.
 const PULL_MAX: Duration = Duration::from_secs(2);
 
-/// A client, and the log that its session pulls.
+/// A client, and the segment that its session pulls.
 type Pull = (ClientKey, Claim);
 
 /// What is asked for. Each kind has room of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// A part of a log as it was sealed.
+    /// A part of a segment as it was sealed.
     Part,
     /// What came to it afterwards, and whether it is closed.
     Rest,
-    /// The header of a log that its session has gone on without.
+    /// The header of a segment that its session has gone on without.
     Header,
 }
 
@@ -67,7 +67,7 @@ struct Window {
 }
 
 impl OfNode {
-    /// No more logs are begun than are pulled soon: the giver keeps each in memory from its header on.
+    /// No more segments are begun than are pulled soon: the source keeps each in memory from its header on.
     fn has_room(&self, kind: Kind, shards: usize) -> bool {
         let (window, max) = (&self.0[kind as usize], kind.max(shards));
         let parts = &self.0[Kind::Part as usize];

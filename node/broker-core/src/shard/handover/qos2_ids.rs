@@ -11,22 +11,23 @@ use verge_model::{Claim, Mutation, Now};
 use verge_mqtt_proto::PacketId;
 use verge_storage::Batch;
 
+use super::machine::{MoveEvent, SegmentEvent};
+use super::state::Moves;
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
-use crate::shard::handover::state::Moves;
 use crate::shard::session::Session;
 use crate::shard::turn::Effect;
 
-/// What the header of an older log says of them.
+/// What the header of an older segment says of them.
 #[derive(Debug)]
 pub(crate) struct Received {
     /// As in [`SealedHeader::received`].
     ids: Vec<u16>,
-    /// The latest of the logs that its owner was pulling.
+    /// The latest of the segments that its owner was pulling.
     before: Option<Claim>,
-    /// The log without whose ids its owner served the client.
+    /// The segment without whose ids its owner served the client.
     lacking: Option<Claim>,
-    /// The logs that its owner would have turned to if that one had no list.
+    /// The segments that its owner would have turned to if that one had no list.
     fallbacks: Vec<Claim>,
 }
 
@@ -76,7 +77,7 @@ impl Received {
         self
     }
 
-    /// The log for whose header its owner was still waiting.
+    /// The segment for whose header its owner was still waiting.
     fn awaited(&self) -> Option<Claim> {
         self.before.filter(|_| !self.is_all() && self.ids.last() == Some(&0))
     }
@@ -88,11 +89,11 @@ impl Moves {
     /// An owner that inherits such a segment is not told so. It goes by the name, which has the epoch
     /// of a segment that does not answer, and by a header that has no identifiers and awaits none.
     pub(super) fn stands_in_without_ids(&self, log: Claim) -> bool {
-        let Some(state) = self.fragments.get(&log) else { return false };
+        let Some(segment) = self.segments.get(&log) else { return false };
         let is_empty = |it: &Received| it.ids.iter().all(|id| *id == 0) && it.is_last_word();
-        let mut others = self.fragments.iter().filter(|(other, _)| **other != log);
-        state.gathered
-            || state.received.as_deref().is_some_and(is_empty)
+        let mut others = self.segments.iter().filter(|(other, _)| **other != log);
+        segment.is_recovered
+            || segment.received.as_deref().is_some_and(is_empty)
                 && others.any(|(other, it)| other.epoch == log.epoch && it.search.is_some())
     }
 }
@@ -109,7 +110,7 @@ pub(in crate::shard) fn received_of(session: &Session) -> Vec<u16> {
     let mut received: Vec<u16> = session.inbound.iter().map(|id| id.get()).collect();
     received.push(0);
     received.extend(session.received_on_streams().iter().map(|id| id.get()));
-    if session.moving.fragments.values().all(|older| older.headed) {
+    if session.moving.segments.values().all(|older| !older.state.awaits_header()) {
         received.push(0);
         received.extend(&session.moving.doubt.unsure_ids);
     }
@@ -127,7 +128,7 @@ impl Session {
 }
 
 impl Shard {
-    /// The next owner says PUBREC for each id of a log that was just sealed. Under `strict` it is not told
+    /// The next owner says PUBREC for each id of a segment that was just sealed. Under `strict` it is not told
     /// them before this node would have said so itself.
     pub(super) fn await_vouching(&mut self, no: SessionNo) {
         let waits = self.shared.copies.is_strict() && self.turn.is_any_order_held();
@@ -154,8 +155,8 @@ impl Shard {
     /// The header of `log` came while the client is served without some owner's ids.
     pub(super) fn take_late_received(&mut self, no: SessionNo, log: Claim, header: &SealedHeader) {
         let session = self.sessions.get_mut(&no);
-        if let Some(state) = session.and_then(|session| session.moving.fragment_mut(log)) {
-            state.received = Some(Box::new(Received::of(header)));
+        if let Some(segment) = session.and_then(|session| session.moving.segment_mut(log)) {
+            segment.received = Some(Box::new(Received::of(header)));
         }
     }
 
@@ -168,13 +169,13 @@ impl Shard {
             let is_own =
                 log.node == config.node && !sealed.contains(&(session.client.clone(), log));
             let moves = session.moving.change();
-            let received = match moves.fragments.get_mut(&log) {
+            let received = match moves.segments.get_mut(&log) {
                 // The session was not sealed then, so it has those ids, if anybody has.
                 _ if is_own => None,
-                Some(state) if state.received.is_none() => break,
-                Some(state) => {
-                    state.has_given_ids = true;
-                    state.received.take()
+                Some(segment) if segment.received.is_none() => break,
+                Some(segment) => {
+                    segment.state.apply(SegmentEvent::IdsMerged);
+                    segment.received.take()
                 }
                 None => None,
             };
@@ -183,13 +184,15 @@ impl Shard {
                 received.as_ref().and_then(|it| it.lacking).filter(|it| Some(*it) != next);
             match received {
                 Some(_) => moves.doubt.ids_from = next,
-                None => moves.doubt.await_next_ids(&moves.fragments),
+                None => moves.doubt.await_next_ids(&moves.segments),
             }
             moves.doubt.ids_from_before.extend(earlier);
             moves.doubt.ids_from_before.extend(received.iter().flat_map(|it| &it.fallbacks));
             // Two nodes that claimed the same epoch did not know of each other.
-            let mut rivals =
-                moves.fragments.iter().filter(|(_, it)| !it.gathered && !it.has_given_ids);
+            let mut rivals = moves
+                .segments
+                .iter()
+                .filter(|(_, it)| !it.is_recovered && !it.state.has_given_ids());
             if let Some((rival, _)) = rivals.find(|(it, _)| {
                 it.epoch == log.epoch && it.node != log.node && it.node != config.node
             }) {
@@ -222,17 +225,18 @@ impl Shard {
     pub(super) fn take_received(&mut self, no: SessionNo, log: Claim, header: &SealedHeader) {
         let Self { sessions, sealed, turn, config, .. } = self;
         let Some(session) = sessions.get_mut(&no) else { return };
-        if let Some(state) = session.moving.fragment_mut(log) {
-            state.received = Some(Box::new(Received::of(header)));
+        if let Some(segment) = session.moving.segment_mut(log) {
+            segment.received = Some(Box::new(Received::of(header)));
         }
-        while let Some(decides) = session.moving.claiming
-            && let Some(state) = session.moving.fragment_mut(decides).filter(|it| !it.headed)
-            && let Some(received) = state.received.take()
+        while let Some(decides) = session.moving.claiming()
+            && let Some(segment) =
+                session.moving.segment_mut(decides).filter(|it| it.state.awaits_header())
+            && let Some(received) = segment.received.take()
         {
-            (state.headed, state.has_given_ids) = (true, true);
+            segment.state.apply(SegmentEvent::Decided);
             // What this node received before its client went elsewhere is over there, unless it was not served.
             let went_on = received.before.is_some_and(|log| log.node != config.node);
-            let is_newer = received.is_all() || went_on && !session.moving.passed_on;
+            let is_newer = received.is_all() || went_on && !session.moving.state.is_deferred();
             if received.is_last_word() && is_newer {
                 session.forget_all_received();
                 turn.batch.delete_received_of(no.0);
@@ -255,19 +259,22 @@ impl Shard {
                 let others = replaced.iter().chain(&received.lacking).chain(&received.fallbacks);
                 before.extend(others.filter(|log| Some(**log) != awaited));
             }
-            match earlier.and_then(|log| moves.fragments.get_mut(&log)) {
-                Some(_) if Mutation::UnservedOwnerDecides.is_on() => moves.claiming = Some(log),
-                Some(state) => {
-                    (state.headed, moves.claiming, moves.passed_on) = (false, earlier, true);
+            match earlier.and_then(|log| Some((log, moves.segments.get_mut(&log)?))) {
+                Some(_) if Mutation::UnservedOwnerDecides.is_on() => {
+                    moves.state.apply(MoveEvent::Redirect(log))
+                }
+                Some((earlier, segment)) => {
+                    segment.state.apply(SegmentEvent::Await);
+                    moves.state.apply(MoveEvent::Defer(earlier));
                 }
                 None => {
-                    moves.claiming = Some(log);
+                    moves.state.apply(MoveEvent::Redirect(log));
                     moves.doubt.ids_from = moves.doubt.ids_from.or(received.awaited());
                 }
             }
             // That later owner may have waited for this header too, and lead back to it.
-            if let Some(state) = moves.fragments.get_mut(&decides).filter(|_| copied.is_some()) {
-                state.received = Some(received.without_ids());
+            if let Some(segment) = moves.segments.get_mut(&decides).filter(|_| copied.is_some()) {
+                segment.received = Some(received.without_ids());
             }
         }
     }

@@ -36,11 +36,11 @@ use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Hold;
 use verge_storage::key::LANE_OWN;
 
+use super::segment::Segment;
 use crate::shard::Shard;
 use crate::shard::api::{Delivery, SessionNo};
 use crate::shard::handover::merge::put_behind;
 use crate::shard::handover::places::Places;
-use crate::shard::handover::state::Fragment;
 use crate::shard::session::Session;
 use crate::topic_policy::Scope;
 
@@ -50,15 +50,15 @@ const PUBLISHERS_MAX: usize = 256;
 /// A hash of a publisher, if it is told apart, and a class.
 type Source = (Option<u64>, Class);
 
-/// How far each line has come by each way. Kept while older logs are open.
+/// How far each line has come by each way. Kept while older segments are open.
 #[derive(Debug)]
 pub(crate) struct Straight {
     publishers: FxHashMap<Source, Publisher>,
-    /// At most one for each line and log, and each owner that the session had within `handover.hold`.
+    /// At most one for each line and segment, and each owner that the session had within `handover.hold`.
     ahead: Vec<Ahead>,
-    /// Until when what comes to a sealed log may be ahead.
+    /// Until when what comes to a sealed segment may be ahead.
     sealed_until: Option<Millis>,
-    /// Whether one of the logs has ended.
+    /// Whether one of the segments has ended.
     one_ended: bool,
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct Straight {
 struct Publisher {
     /// One for each node that it was heard from.
     lines: Vec<Line>,
-    /// Of its last message that was imported: the log, the node that had accepted it, and its place.
+    /// Of its last message that was imported: the segment, the node that had accepted it, and its place.
     imported: Option<(Claim, NodeKey, u64)>,
 }
 
@@ -77,11 +77,11 @@ struct Line {
     first: Option<MessageId>,
     /// The last.
     last: Option<MessageId>,
-    /// Whether one came straight that an older log holds too.
+    /// Whether one came straight that an older segment holds too.
     met: bool,
-    /// Older logs that are subscribed to nothing that came straight since.
+    /// Older segments that are subscribed to nothing that came straight since.
     spared: Vec<Claim>,
-    /// How far each older log has come.
+    /// How far each older segment has come.
     logs: Vec<Reach>,
     /// What is added to its stamps, since the clock of its publisher's node before was ahead.
     shift: u64,
@@ -104,11 +104,11 @@ struct Ahead {
     id: MessageId,
     /// Its place in the queue, if it came straight.
     seq: Option<u64>,
-    /// Older logs that will not bring it.
+    /// Older segments that will not bring it.
     spared: Vec<Claim>,
 }
 
-/// Where a message of an older log belongs.
+/// Where a message of an older segment belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
     /// Behind what came straight, since its line comes that way too; else before.
@@ -169,23 +169,23 @@ impl Straight {
         (held, from.unwrap_or(0))
     }
 
-    /// Whether a message waits for an older log.
+    /// Whether a message waits for an older segment.
     pub(crate) fn is_ahead(&self, id: MessageId) -> bool {
         self.ahead.iter().any(|ahead| ahead.id == id) && !Mutation::AheadUntold.is_on()
     }
 
-    /// Whether what is imported may be of more logs than are left.
+    /// Whether what is imported may be of more segments than are left.
     pub(crate) fn has_one_ended(&self) -> bool {
         self.one_ended
     }
 
-    /// Notes a message that came straight to the place `seq`; `waits` says whether an older log will hold
+    /// Notes a message that came straight to the place `seq`; `waits` says whether an older segment will hold
     /// it too. True if it is ahead.
-    pub(crate) fn note(
+    pub(super) fn note(
         &mut self,
         message: &Message,
         seq: u64,
-        logs: &BTreeMap<Claim, Box<Fragment>>,
+        logs: &BTreeMap<Claim, Box<Segment>>,
         waits: impl FnOnce() -> bool,
     ) -> bool {
         let (source, id) = (self.source(&message.publisher, message.class), message.id);
@@ -210,13 +210,13 @@ impl Straight {
         self.note(message, 0, &BTreeMap::new(), || false);
     }
 
-    /// Notes a message that came straight after a log had brought it. True if it waits no longer.
+    /// Notes a message that came straight after a segment had brought it. True if it waits no longer.
     fn note_again(&mut self, message: &Message) -> bool {
         self.note_unawaited(message);
         let source = self.source(&message.publisher, message.class);
         let line = self.publishers.entry(source).or_default().line(message.id.node);
         let follows = std::mem::replace(&mut line.met, true);
-        // A sealed log may give the message before those that have come since.
+        // A sealed segment may give the message before those that have come since.
         follows && self.sealed_until.is_none() && self.vouch(message.id)
     }
 
@@ -226,13 +226,13 @@ impl Straight {
         at.map(|at| self.ahead.swap_remove(at)).is_some()
     }
 
-    /// Whether a log has brought a later message of the same line.
+    /// Whether a segment has brought a later message of the same line.
     pub(crate) fn is_overtaken(&self, message: &Message) -> bool {
         let line = self.line(self.source(&message.publisher, message.class), message.id.node);
         line.is_some_and(|line| line.logs.iter().any(|reach| reach.last > message.id))
     }
 
-    /// Notes that an older log holds a message, which `may_wait` if the log says that it is ahead.
+    /// Notes that an older segment holds a message, which `may_wait` if the segment says that it is ahead.
     /// `here` is this node.
     pub(crate) fn note_in_log(
         &mut self,
@@ -266,15 +266,15 @@ impl Straight {
         Place { behind, follows_others: others && source.0.is_some() }
     }
 
-    /// Whether a log has brought a message, or a later one of its line.
+    /// Whether a segment has brought a message, or a later one of its line.
     pub(crate) fn has_brought(&self, log: Claim, message: &Message) -> bool {
         let line = self.line(self.source(&message.publisher, message.class), message.id.node);
         line.and_then(|line| line.reach(log)).is_some_and(|reach| reach.last >= message.id)
     }
 
     /// The place of a message among those that are imported; `free` gives the first from some place on.
-    /// Several logs may hold parts of a line, which are brought together by when they were accepted. Between
-    /// the lines of one publisher the log decides: clocks of nodes may differ.
+    /// Several segments may hold parts of a line, which are brought together by when they were accepted. Between
+    /// the lines of one publisher the segment decides: clocks of nodes may differ.
     pub(crate) fn import(
         &mut self,
         log: Claim,
@@ -297,7 +297,7 @@ impl Straight {
         place
     }
 
-    /// The log is sealed. Messages would have waited for older ones until then.
+    /// The segment is sealed. Messages would have waited for older ones until then.
     pub(crate) fn seal(&mut self, until: Option<Millis>) {
         if until.is_none() {
             self.clear();
@@ -310,50 +310,51 @@ impl Straight {
         !std::mem::take(&mut self.ahead).is_empty()
     }
 
-    /// Lets go what every way has come as far as; true if there was some. `is_quiet` says of a log
+    /// Lets go what every way has come as far as; true if there was some. `is_quiet` says of a segment
     /// whether all is imported that it is known to hold; `close_soon`: one may close before the next has begun.
     fn pass(
         &mut self,
         here: NodeKey,
-        logs: &BTreeMap<Claim, Box<Fragment>>,
+        logs: &BTreeMap<Claim, Box<Segment>>,
         close_soon: bool,
-        is_quiet: impl Fn(Claim, &Fragment) -> bool,
+        is_quiet: impl Fn(Claim, &Segment) -> bool,
     ) -> bool {
         let mut all = std::mem::take(&mut self.ahead);
         let before = all.len();
-        // A log closes when what it would get comes straight.
-        let one_closes = close_soon && (self.one_ended || logs.values().any(|state| state.closing));
+        // A segment closes when what it would get comes straight.
+        let one_closes = close_soon
+            && (self.one_ended || logs.values().any(|segment| segment.state.is_closing()));
         all.retain(|ahead| {
             let Some(line) = self.line(ahead.source, ahead.id.node) else { return false };
             let is_so_far = |reach: &&Reach| {
                 reach.own.is_some_and(|(id, at)| {
-                    // Before the seal that lane may hold what the owner imported, of a log that has closed since.
+                    // Before the seal that lane may hold what the owner imported, of a segment that has closed since.
                     let is_late = || logs.get(&reach.log).is_none_or(|log| log.sealed_at < at);
                     id >= ahead.id && (!close_soon || is_late())
                 })
             };
             let so_far = || line.logs.iter().filter(is_so_far);
             let straight = line.last >= Some(ahead.id);
-            let has_come = |log: &Claim, state: &Fragment| {
+            let has_come = |log: &Claim, segment: &Segment| {
                 let goes_on = straight && log.node == here
                     || so_far().any(|reach| reach.log.node == log.node && reach.log > *log);
-                !state.takes_more()
+                !segment.takes_more()
                     || so_far().any(|reach| reach.log == *log)
-                    || (goes_on || state.closing || ahead.spared.contains(log))
-                        && is_quiet(*log, state)
+                    || (goes_on || segment.state.is_closing() || ahead.spared.contains(log))
+                        && is_quiet(*log, segment)
             };
-            !logs.iter().all(|(log, state)| has_come(log, state)) || one_closes && !straight
+            !logs.iter().all(|(log, segment)| has_come(log, segment)) || one_closes && !straight
         });
         self.ahead = all;
         self.ahead.len() < before
     }
 
-    /// A log has ended.
+    /// A segment has ended.
     pub(crate) fn end_one(&mut self) {
         self.one_ended = true;
     }
 
-    /// No older log is left.
+    /// No older segment is left.
     pub(crate) fn clear(&mut self) {
         *self = Self::new();
     }
@@ -390,7 +391,7 @@ pub(in crate::shard) fn is_in_line(id: MessageId, is_shared: bool) -> bool {
 }
 
 impl Shard {
-    /// Notes a delivery that came straight to a session with older logs; `had`: it came before.
+    /// Notes a delivery that came straight to a session with older segments; `had`: it came before.
     pub(in crate::shard) fn note_straight(&mut self, delivery: &Delivery, had: bool, now: Now) {
         let Self { sessions, shared, config, .. } = self;
         let Some(session) = sessions.get_mut(&delivery.session) else { return };
@@ -407,30 +408,30 @@ impl Shard {
             }
             return self.watch_ahead(delivery.session, now);
         }
-        let logs = &moves.fragments;
+        let logs = &moves.segments;
         let is_ahead = moves.straight.note(message, delivery.seq, logs, || {
             if !may_wait || Mutation::StraightAtOnce.is_on() {
                 return false;
             }
             let topic = message.topic.as_str();
-            // What it has subscribed to here is in no older log, whoever else wants it at that node.
+            // What it has subscribed to here is in no older segment, whoever else wants it at that node.
             if !shared.arrivals.came_wanting(delivery.session, topic) {
                 return false;
             }
             let scope = shared.rules.for_topic(topic).scope;
-            let mut logs = logs.iter().filter(|(_, state)| state.takes_more());
+            let mut logs = logs.iter().filter(|(_, segment)| segment.takes_more());
             let all_here = logs.clone().all(|(log, _)| log.node == config.node);
-            logs.any(|(log, state)| {
+            logs.any(|(log, segment)| {
                 if shared.places.is_abroad(log.node) {
                     // What a node of another region wants is not known here; it wants what the session does
-                    // for as long as its log is open.
+                    // for as long as its segment is open.
                     return scope == Scope::Mesh;
                 }
-                // No route leads to a log that closes or was left here, but earlier messages may be in it.
+                // No route leads to a segment that closes or was left here, but earlier messages may be in it.
                 let brings = all_here
                     || log.node != config.node
-                        && state.import.is_caught_up()
-                        && !state.import.is_quiet();
+                        && segment.import.is_caught_up()
+                        && !segment.import.is_quiet();
                 matches!(scope, Scope::Region | Scope::Mesh)
                     && (shared.router.is_wanted_by(log.node, topic)
                         || brings && shared.arrivals.brought_along(delivery.session, topic))
@@ -445,24 +446,24 @@ impl Shard {
         }
     }
 
-    /// Lets go what waits for older logs that have all come as far.
+    /// Lets go what waits for older segments that have all come as far.
     pub(super) fn watch_ahead(&mut self, no: SessionNo, now: Now) {
         let waits = |it: &&Session| !it.moving.straight.ahead.is_empty() && !it.is_sealed();
         let Some(session) = self.sessions.get(&no).filter(waits) else { return };
         let here = self.config.node;
-        let mut own = session.moving.fragments.keys().filter(|log| log.node == here);
+        let mut own = session.moving.segments.keys().filter(|log| log.node == here);
         let is_imported = own.all(|log| {
             let log = self.sealed.get(&(session.client.clone(), *log));
             log.and_then(|log| self.sessions.get(&log)).is_none_or(|log| log.outbound.is_empty())
         });
-        let is_quiet = |log: Claim, state: &Fragment| match log.node == here {
+        let is_quiet = |log: Claim, segment: &Segment| match log.node == here {
             true => is_imported,
-            false => state.import.is_quiet(),
+            false => segment.import.is_quiet(),
         };
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let moves = session.moving.change();
         let close_soon = self.config.handover_linger < self.config.handover_hold;
-        if moves.straight.pass(here, &moves.fragments, close_soon, is_quiet) {
+        if moves.straight.pass(here, &moves.segments, close_soon, is_quiet) {
             session.hold();
             self.pump(no, now);
         }

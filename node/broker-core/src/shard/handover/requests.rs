@@ -13,18 +13,18 @@ impl Shard {
     /// No link leads to a node any more. What is wanted of it is asked for again when one does.
     pub(in crate::shard) fn peer_down(&mut self, peer: NodeKey, now: Now) {
         if self.peers.remove(&peer) {
-            self.apart.lose(peer);
+            self.partition.lose(peer);
         }
         self.pull_window.reset(peer);
         self.trails_lose(peer, now);
     }
 
-    /// Whether this may be said to the node of a log now. If not, it is when others were answered.
+    /// Whether this may be said to the node of a segment now. If not, it is when others were answered.
     pub(super) fn may_ask(&mut self, no: SessionNo, log: Claim, body: &Body, now: Now) -> bool {
         let Some(session) = self.sessions.get(&no) else { return false };
         let moves = &session.moving;
-        let is_caught_up = || moves.fragments.get(&log).is_some_and(|it| it.import.is_caught_up());
-        let is_awaited = moves.claiming.is_some() || moves.hold_until.is_some();
+        let is_caught_up = || moves.segments.get(&log).is_some_and(|it| it.import.is_caught_up());
+        let is_awaited = moves.claiming().is_some() || moves.hold_until.is_some();
         let kind = if matches!(body, Body::Pull { .. }) {
             if is_caught_up() { Kind::Rest } else { Kind::Part }
         } else if matches!(body, Body::Takeover) && !is_awaited {
@@ -36,13 +36,13 @@ impl Shard {
         self.pull_window.begin(kind, pull, session.conn.is_some(), now.mono)
     }
 
-    /// If a log's question waits for its turn, that comes with the answers to others: it needs no timer soon.
+    /// If a segment's question waits for its turn, that comes with the answers to others: it needs no timer soon.
     pub(super) fn wait_for_turn(&mut self, no: SessionNo, log: Claim, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         if self.pull_window.is_waiting(&(session.client.clone(), log))
-            && let Some(state) = session.moving.fragment_mut(log)
+            && let Some(segment) = session.moving.segment_mut(log)
         {
-            state.import.put_off(now.mono);
+            segment.import.put_off(now.mono);
         }
     }
 
@@ -59,9 +59,9 @@ impl Shard {
             // It may have gone elsewhere meanwhile, or have asked by itself.
             let Some(no) = self.open_of(&client) else { continue };
             let Some(session) = self.sessions.get_mut(&no) else { continue };
-            let Some(state) = session.moving.fragment_mut(log) else { continue };
-            if state.import.is_asking() == (kind == Kind::Header) {
-                let actions = state.import.handle_peer_up(now.mono);
+            let Some(segment) = session.moving.segment_mut(log) else { continue };
+            if segment.import.is_asking() == (kind == Kind::Header) {
+                let actions = segment.import.handle_peer_up(now.mono);
                 self.act(no, log, actions, now);
                 self.arm(no);
             }

@@ -20,13 +20,13 @@ use verge_mqtt_proto::ReasonCode;
 use verge_mqtt_proto::session::{Entry, Hold, InflightState, OrderKey, Outbound};
 use verge_storage::key::LANE_OWN;
 
+use super::machine::MoveEvent;
 use crate::debts;
 use crate::ledger::Settled;
 use crate::record::{message_to_record, will_to_record};
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo, Side};
 use crate::shard::handover::qos2_ids::received_of;
-use crate::shard::handover::state::Homes;
 use crate::shard::offline::preload::Said;
 use crate::shard::registry::lookup::LogThatWaits;
 use crate::shard::session::{Ownership, Sealed, Session, cursor_of, order_of};
@@ -40,7 +40,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// Most entries of a chunk.
 const CHUNK_ENTRIES: usize = 256;
 
-/// How long after the last word from the new owner it is reminded of a log, and how often at least
+/// How long after the last word from the new owner it is reminded of a segment, and how often at least
 /// from then on. An owner that is there asks more often.
 pub(in crate::shard) const REMINDER_FIRST: Duration = Duration::from_secs(8);
 const REMINDER_LAST: Duration = Duration::from_secs(60);
@@ -60,7 +60,7 @@ impl Shard {
         }
     }
 
-    /// Gives the log, or says why not.
+    /// Gives the segment, or says why not.
     pub(in crate::shard) fn answer_claim(
         &mut self,
         from: NodeKey,
@@ -86,16 +86,16 @@ impl Shard {
             .filter(|no| self.sessions.get(no).is_some_and(|session| session.claim == fragment));
         if let Some(no) = open {
             // Whoever claims it cannot have known of a rival of its own epoch, which may have served the client.
-            let rival = self.sessions.get(&no).and_then(|session| session.moving.superseded);
+            let rival = self.sessions.get(&no).and_then(|session| session.moving.superseded());
             if let Some(by) = rival.filter(|by| by.epoch == claim.epoch && by.node != claim.node) {
                 let refusal = Refusal::Superseded { by };
                 return self.refuse_handover(from, client, fragment, claim, refusal);
             }
-            // A claim is later than every log that it is for.
+            // A claim is later than every segment that it is for.
             return self.seal(no, from, claim, now);
         }
         let Some(no) = self.sealed.get(&log) else {
-            // A log that another has taken over whole is over, though whoever asks has not heard so.
+            // A segment that another has taken over whole is over, though whoever asks has not heard so.
             let given = self.pointers.get(client).is_some_and(|to| to > fragment);
             let refusal = match self.pointer_beyond(client, fragment, claim) {
                 Some(by) => Refusal::Superseded { by },
@@ -109,7 +109,7 @@ impl Shard {
         self.give_again(no, from, claim, now);
     }
 
-    /// Whether a later log of this node has all that `log` had: the session was claimed anew without having
+    /// Whether a later segment of this node has all that `log` had: the session was claimed anew without having
     /// left, or has imported it.
     fn went_on_here(&self, client: &ClientKey, log: Claim) -> bool {
         let is_drained = |session: &Session| {
@@ -120,10 +120,10 @@ impl Shard {
         // The open session itself asks, when another node's header still lists its earlier claim.
         self.open_of(client).and_then(|no| self.sessions.get(&no)).is_some_and(is_drained)
             || later
-                .any(|session| is_drained(session) && !session.moving.fragments.contains_key(&log))
+                .any(|session| is_drained(session) && !session.moving.segments.contains_key(&log))
     }
 
-    /// A claim later than the log asked for that whoever claims it cannot have known of: the one
+    /// A claim later than the segment asked for that whoever claims it cannot have known of: the one
     /// under which this node has the session now, or one it gave it away for.
     fn pointer_beyond(&self, client: &ClientKey, fragment: Claim, claim: Claim) -> Option<Claim> {
         let open = self.open_of(client).and_then(|no| self.sessions.get(&no)).map(|s| s.claim);
@@ -133,7 +133,7 @@ impl Shard {
         open.max(given)
     }
 
-    /// Stops serving a session and makes its log ready to be read.
+    /// Stops serving a session and makes its segment ready to be read.
     fn seal(&mut self, no: SessionNo, from: NodeKey, claim: Claim, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
         if !session.is_durable() {
@@ -145,7 +145,7 @@ impl Shard {
         }
         let waiting = session.pending.as_ref().map(|pending| pending.conn);
         let conns: Vec<_> = session.conn.into_iter().chain(waiting).collect();
-        if session.moving.claiming.is_some() {
+        if session.moving.claiming().is_some() {
             self.trail_unknown(no, now);
         }
         let reference = self.claimed_by(no, claim.node);
@@ -163,14 +163,14 @@ impl Shard {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         if let Some(moves) = session.moving.kept() {
             moves.straight.seal(moves.hold_until);
-            (moves.hold_until, moves.claiming, moves.superseded) = (None, None, None);
-            (moves.reminder, moves.homes) = (None, Homes::Heard);
+            moves.state.apply(MoveEvent::Sealed);
+            (moves.hold_until, moves.reminder) = (None, None);
             (moves.doubt.resume, moves.doubt.until, moves.doubt.is_brief) = (None, None, false);
         }
         session.outbound.hold(Hold::None);
         session.will_due = Due::NEVER;
         session.disconnected_at = now.wall.into();
-        // Should the new owner never come for it, the log ends as the session would have.
+        // Should the new owner never come for it, the segment ends as the session would have.
         let expires =
             session.expiry_secs.map(|secs| now.mono + Duration::from_secs(u64::from(secs)));
         session.expires_due = expires.into();
@@ -233,7 +233,7 @@ impl Shard {
         }
     }
 
-    /// Says that a log is sealed, once it is stored; to the greatest claim.
+    /// Says that a segment is sealed, once it is stored; to the greatest claim.
     pub(in crate::shard) fn give_again(
         &mut self,
         no: SessionNo,
@@ -353,7 +353,7 @@ impl Shard {
         }
     }
 
-    /// Several threads plan messages, so one may come to a log after one with a later place was given
+    /// Several threads plan messages, so one may come to a segment after one with a later place was given
     /// to the new owner, who never asks for an earlier one again: it gets a place behind.
     pub(in crate::shard) fn put_behind_given(
         &mut self,
@@ -398,7 +398,7 @@ impl Shard {
         self.arm(no);
     }
 
-    /// What any node planned without the owner's routes up to `head` has arrived: logs that waited
+    /// What any node planned without the owner's routes up to `head` has arrived: segments that waited
     /// for it need no routes any more.
     pub(in crate::shard) fn flushed(&mut self, owner: NodeKey, head: RouteHead, now: Now) {
         self.border_swept(head, now);
@@ -412,7 +412,7 @@ impl Shard {
         }
     }
 
-    /// Asks to be told when that holds for a log. Tens of thousands may wait, and each is told by itself.
+    /// Asks to be told when that holds for a segment. Tens of thousands may wait, and each is told by itself.
     pub(in crate::shard) fn ask_for_flush(
         &mut self,
         no: SessionNo,
@@ -426,7 +426,7 @@ impl Shard {
         self.turn.outputs.push_back(Output::Hub(HubMail::Flush { owner, head }));
     }
 
-    /// The new owner has the whole log, and it is closed.
+    /// The new owner has the whole segment, and it is closed.
     pub(in crate::shard) fn handle_drained(
         &mut self,
         client: &ClientKey,
@@ -465,13 +465,13 @@ impl Shard {
         self.send_handover(claim.node, frame);
     }
 
-    /// Reminds whoever is to come for a session's log of it, and does so again, later and later:
-    /// what was said before may be lost, and a log must not stay because nobody knows of it.
+    /// Reminds whoever is to come for a session's segment of it, and does so again, later and later:
+    /// what was said before may be lost, and a segment must not stay because nobody knows of it.
     pub(in crate::shard) fn remind(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let to = match &session.ownership {
             Ownership::Sealed(sealed) => Some(sealed.to),
-            Ownership::Open => session.moving.superseded,
+            Ownership::Open => session.moving.superseded(),
         };
         let Some(claim) = to else {
             if let Some(moves) = session.moving.kept() {
@@ -484,7 +484,7 @@ impl Shard {
         let (client, fragment) = (session.client.clone(), session.claim);
         let claim = self.owned_beyond(no, &client, claim).unwrap_or(claim);
         if claim.node != self.config.node && !self.peers.contains(&claim.node) {
-            // It may have died before it told anybody of this log, and the session gone on without it.
+            // It may have died before it told anybody of this segment, and the session gone on without it.
             self.ask_after(LogThatWaits { client: client.clone(), fragment, claim }, now);
         }
         let frame = HandoverFrame { client, fragment, claim, body: Body::Nudge }.encode();
@@ -492,11 +492,11 @@ impl Shard {
         self.arm(no);
     }
 
-    /// Sessions whose logs wait for a node, which may have forgotten, or never heard, of them.
+    /// Sessions whose segments wait for a node, which may have forgotten, or never heard, of them.
     pub(super) fn logs_waiting_for(&self, peer: NodeKey) -> Vec<SessionNo> {
         let waits = |session: &Session| match &session.ownership {
             Ownership::Sealed(sealed) => sealed.to.node == peer,
-            Ownership::Open => session.moving.superseded.is_some_and(|by| by.node == peer),
+            Ownership::Open => session.moving.superseded().is_some_and(|by| by.node == peer),
         };
         let mut due: Vec<SessionNo> =
             self.sessions.values().filter(|session| waits(session)).map(|s| s.no).collect();
@@ -517,7 +517,7 @@ impl Shard {
         }
     }
 
-    /// Why a log is not given to an owner that pulls it, though it is here. Who claimed it later comes for it,
+    /// Why a segment is not given to an owner that pulls it, though it is here. Who claimed it later comes for it,
     /// but for a node that is forgotten: then the session is to be claimed beyond that.
     fn refusal_for(&self, no: SessionNo, claim: Claim) -> Refusal {
         match self.sessions.get(&no).map(|session| &session.ownership) {
@@ -616,7 +616,7 @@ fn chunk_after(session: &Session, after: Cursor) -> (Vec<TransferEntry>, bool) {
     (chunk, entries.next().is_some() || end.is_some())
 }
 
-/// Whether a log still waits for this very flush.
+/// Whether a segment still waits for this very flush.
 fn waits_for(log: Option<&Session>, (owner, head, _): (NodeKey, RouteHead, SessionNo)) -> bool {
     let Some(Ownership::Sealed(sealed)) = log.map(|log| &log.ownership) else { return false };
     sealed.flushing && sealed.to.node == owner && sealed.routed == Some(head)

@@ -6,6 +6,7 @@ use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::session::Stored;
 use verge_storage::key::LANE_OWN;
 
+use super::machine::SegmentEvent;
 use crate::debts;
 use crate::ledger::{DropReason, Opened, Settled};
 use crate::shard::Shard;
@@ -14,7 +15,7 @@ use crate::shard::handover::late_retained::{Late, restatements};
 use crate::shard::turn::Effect;
 
 impl Shard {
-    /// Takes in entries of an older log, in order.
+    /// Takes in entries of an older segment, in order.
     pub(super) fn take_entries(
         &mut self,
         no: SessionNo,
@@ -33,7 +34,7 @@ impl Shard {
                 promise = self.shared.rules.packet_id_promise(promise);
             }
             let id = transfer.name();
-            // The giver takes it off its books, whatever becomes of it here.
+            // The source takes it off its books, whatever becomes of it here.
             let class = transfer.message.class;
             self.shared.ledger.open(Opened::Imported, class, 1);
             let overtaken =
@@ -57,8 +58,8 @@ impl Shard {
             if let Some(moves) = session.moving.kept() {
                 moves.pace.came = true;
                 moves.storing += 1;
-                if let Some(state) = moves.fragments.get_mut(&fragment) {
-                    state.storing = storing;
+                if let Some(segment) = moves.segments.get_mut(&fragment) {
+                    segment.storing = storing;
                 }
             }
             session.hold();
@@ -89,10 +90,10 @@ impl Shard {
     ) {
         self.not_storing(no);
         if let Some(session) = self.sessions.get_mut(&no)
-            && let Some(state) = session.moving.fragment_mut(fragment)
+            && let Some(segment) = session.moving.segment_mut(fragment)
         {
-            state.import.not_stored(now.mono);
-            for id in std::mem::take(&mut state.storing) {
+            segment.import.not_stored(now.mono);
+            for id in std::mem::take(&mut segment.storing) {
                 session.outbound.note_stored(id, Stored::Nowhere);
             }
         }
@@ -100,23 +101,25 @@ impl Shard {
         self.arm(no);
     }
 
-    /// The header of an older log was not stored, and comes again.
+    /// The header of an older segment was not stored, and comes again.
     pub(in crate::shard) fn header_not_stored(&mut self, no: SessionNo, fragment: Claim, now: Now) {
         self.not_storing(no);
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let decides = session.moving.claiming == Some(fragment);
-        let Some(state) = session.moving.fragment_mut(fragment) else { return };
-        state.headed &= !decides;
-        state.import.not_stored(now.mono);
+        let decides = session.moving.claiming() == Some(fragment);
+        let Some(segment) = session.moving.segment_mut(fragment) else { return };
+        if decides {
+            segment.state.apply(SegmentEvent::Await);
+        }
+        segment.import.not_stored(now.mono);
         self.arm(no);
     }
 
-    /// Entries are stored: the giver may forget them, the client may have them.
+    /// Entries are stored: the source may forget them, the client may have them.
     pub(in crate::shard) fn entries_stored(&mut self, no: SessionNo, fragment: Claim, now: Now) {
         self.not_storing(no);
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let Some(state) = session.moving.fragment_mut(fragment) else { return self.pump(no, now) };
-        let actions = state.import.entries_durable(now.mono);
+        let Some(segment) = session.moving.segment_mut(fragment) else { return self.pump(no, now) };
+        let actions = segment.import.entries_durable(now.mono);
         self.act(no, fragment, actions, now);
         self.pump(no, now);
         self.arm(no);

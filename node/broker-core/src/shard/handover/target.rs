@@ -8,16 +8,16 @@
 use std::time::Duration;
 
 use verge_mesh_proto::RouteHead;
-use verge_mesh_proto::handover::{
-    Action, Body, HandoverFrame, Import, ImportConfig, Refusal, SealedHeader,
-};
+use verge_mesh_proto::handover::{Action, Body, HandoverFrame, Import, Refusal, SealedHeader};
 use verge_model::{Claim, ClientKey, Mutation, NodeKey, Now};
 
+use super::machine::{MoveEvent, Registry, Routes, SegmentEvent, Source};
+use super::segment::Segment;
+use super::state::Pace;
 use crate::router::parts::FilterParts;
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo, Side};
 use crate::shard::handover::intent::{Intent, encode_with};
-use crate::shard::handover::state::{Fragment, Homes, Pace};
 use crate::shard::registry::lookup::LogThatWaits;
 use crate::shard::registry::update::merge_entry;
 use crate::shard::session::Session;
@@ -27,11 +27,11 @@ use crate::shard::turn::Effect;
 /// beyond the linger of the old owner's routes.
 pub(in crate::shard) const SEEN_BEYOND_LINGER: Duration = Duration::from_secs(10);
 
-/// Older logs of a session that may stay open for messages of nodes that are away. The registry
+/// Older segments of a session that may stay open for messages of nodes that are away. The registry
 /// has room for twice as many, and each costs a frame whenever the session moves.
-pub(super) const FRAGMENTS_PATIENT: usize = verge_mesh_proto::ENTRY_FRAGMENTS_MAX / 2;
+pub(super) const SEGMENTS_PATIENT: usize = verge_mesh_proto::ENTRY_FRAGMENTS_MAX / 2;
 
-/// Keeps a CONNECT that waits for the homes from spinning if `handover.unreachable_wait` is 0.
+/// Keeps a CONNECT that waits for the registry replicas from spinning if `handover.unreachable_wait` is 0.
 const TOKEN_WAIT_MIN: Duration = Duration::from_millis(100);
 
 impl Shard {
@@ -48,16 +48,20 @@ impl Shard {
         let is_unserved = session.as_ref().is_some_and(|it| {
             // What was gathered has no packet ids, and its node gathers no more until it has ended.
             let is_gathered = it.moving.stands_in_without_ids(fragment);
-            it.moving.claiming.is_some() || it.moving.doubt.ids_from.is_some() && !is_gathered
+            it.moving.claiming().is_some() || it.moving.doubt.ids_from.is_some() && !is_gathered
         });
-        let Some(state) = session.and_then(|it| it.moving.fragment_mut(fragment)) else {
+        let Some(segment) = session.and_then(|it| it.moving.segment_mut(fragment)) else {
             return true;
         };
-        state.closing = closing;
-        !(is_unserved && state.received.is_some())
+        segment.state.apply(SegmentEvent::Pulled(if closing {
+            Routes::Closing
+        } else {
+            Routes::Open
+        }));
+        !(is_unserved && segment.received.is_some())
     }
 
-    /// A log is not given for a claim.
+    /// A segment is not given for a claim.
     pub(in crate::shard) fn handle_refused(
         &mut self,
         client: &ClientKey,
@@ -74,7 +78,7 @@ impl Shard {
         }
     }
 
-    /// If a log was to say what the session is, the one that has taken it in does; its header is asked for again.
+    /// If a segment was to say what the session is, the one that has taken it in does; its header is asked for again.
     fn leave_word_to(
         &mut self,
         client: &ClientKey,
@@ -85,30 +89,35 @@ impl Shard {
         let Some(no) = self.open_of(client) else { return };
         let session = self.sessions.get_mut(&no).filter(|session| session.claim == claim);
         let Some(moves) = session.and_then(|session| session.moving.kept()) else { return };
-        if moves.claiming == Some(log)
-            && let Some(later) = moves.fragments.get_mut(&by)
+        if moves.claiming() == Some(log)
+            && let Some(later) = moves.segments.get_mut(&by)
         {
-            (later.import, later.headed) = (Import::new(ImportConfig::default(), now.mono), false);
-            moves.claiming = Some(by);
+            later.restart(now);
+            later.state.apply(SegmentEvent::Await);
+            moves.state.apply(MoveEvent::Redirect(by));
             self.store_claim(no);
         }
     }
 
-    /// Why a log is refused. The session that came back to its node took in the log it had left there: if
-    /// that later log is asked for too, there is nothing else.
+    /// Why a segment is refused. The session that came back to its node took in the segment it had left there: if
+    /// that later segment is asked for too, there is nothing else.
     fn refusal_of(&self, client: &ClientKey, fragment: Claim, refusal: Refusal) -> Refusal {
         let session = self.open_of(client).and_then(|no| self.sessions.get(&no));
-        if refusal == Refusal::Lost && session.is_some_and(|session| session.moving.has_ended) {
+        if refusal == Refusal::Lost
+            && session.is_some_and(|session| session.moving.state.has_ended())
+        {
             // Its node has forgotten that it ended.
             return Refusal::Unknown;
         }
-        let waits = |it: &Session| it.moving.homes == Homes::Asked && it.moving.unproven.is_none();
+        let waits = |it: &Session| {
+            it.moving.state.registry() == Registry::Asked && it.moving.unproven.is_none()
+        };
         if refusal == Refusal::Lost && session.is_some_and(waits) {
-            // The homes may know that it was long ago.
+            // The registry replicas may know that it was long ago.
             return Refusal::Busy;
         }
         let Refusal::Superseded { by } = refusal else { return refusal };
-        let asked = |session: &Session| session.moving.fragments.contains_key(&by);
+        let asked = |session: &Session| session.moving.segments.contains_key(&by);
         if by.node == fragment.node && session.is_some_and(asked) {
             return Refusal::Unknown;
         }
@@ -126,15 +135,15 @@ impl Shard {
     ) {
         let Some(no) = self.open_of(client) else { return };
         let Some(session) = self.sessions.get_mut(&no).filter(|s| s.claim == claim) else { return };
-        let Some(state) = session.moving.fragment_mut(fragment) else { return };
-        let actions = event(&mut state.import);
+        let Some(segment) = session.moving.segment_mut(fragment) else { return };
+        let actions = event(&mut segment.import);
         self.act(no, fragment, actions, now);
         self.watch_trail(no, now);
         self.watch_ahead(no, now);
         self.arm(no);
     }
 
-    /// A log of a session that is, or was, ours waits to be pulled.
+    /// A segment of a session that is, or was, ours waits to be pulled.
     pub(in crate::shard) fn handle_nudge(
         &mut self,
         from: NodeKey,
@@ -145,7 +154,7 @@ impl Shard {
     ) {
         if let Some(no) = self.found(client, now).filter(|no| self.has_entry(*no)) {
             if !self.is_replaced(no, from, fragment) {
-                self.learn_fragment(client, fragment, claim, now);
+                self.learn_segment(client, fragment, claim, now);
                 self.import(client, fragment, claim, now, |import| import.handle_nudge(now.mono));
             }
             return;
@@ -160,8 +169,8 @@ impl Shard {
         self.ask_after(LogThatWaits { client: client.clone(), fragment, claim }, now);
     }
 
-    /// Another owner says that it holds a log of a session that is ours, which we did not know of.
-    pub(in crate::shard) fn learn_fragment(
+    /// Another owner says that it holds a segment of a session that is ours, which we did not know of.
+    pub(in crate::shard) fn learn_segment(
         &mut self,
         client: &ClientKey,
         fragment: Claim,
@@ -173,20 +182,22 @@ impl Shard {
         let ours = session.claim >= claim && fragment < session.claim;
         if Mutation::UnknownLogStays.is_on()
             || !ours
-            || session.moving.fragments.contains_key(&fragment)
+            || session.moving.segments.contains_key(&fragment)
             || session.entry.is_none()
-            // The homes are about to say whether it is of the session before.
+            // The registry replicas are about to say whether it is of the session before.
             || self.starts.contains_key(client)
         {
             return;
         }
-        let is_routed = self.mark_rivalled(no, now);
+        let is_routed = self.mark_conflicting(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let (moves, mut state) = (session.moving.change(), Fragment::to_pull(false, now));
-        state.is_rival = is_routed;
-        moves.fragments.insert(fragment, state);
+        let (moves, mut segment) = (session.moving.change(), Segment::to_pull(false, now));
+        if is_routed {
+            segment.state.apply(SegmentEvent::Conflicts);
+        }
+        moves.segments.insert(fragment, segment);
         // It may have served the client after the node whose packet ids are awaited.
-        let awaited = moves.claiming.max(moves.doubt.ids_from).map(|log| log.epoch);
+        let awaited = moves.claiming().max(moves.doubt.ids_from).map(|log| log.epoch);
         let epoch = awaited.or(moves.doubt.resume.map(|resume| resume.epoch));
         if epoch.is_some_and(|epoch| epoch <= fragment.epoch) {
             let earlier = moves.doubt.ids_from.replace(fragment);
@@ -231,24 +242,25 @@ impl Shard {
                 }
                 Action::Superseded(by) => self.claim_again(no, by, now),
                 Action::Lost => self.forget_log(no, fragment, now),
-                Action::Finished { held } => self.fragment_finished(no, fragment, held, now),
+                Action::Finished { held } => self.segment_finished(no, fragment, held, now),
             }
         }
     }
 
-    /// All that the node of a log sent the client is known here.
+    /// All that the node of a segment sent the client is known here.
     pub(super) fn segment_heard(&mut self, no: SessionNo, log: Claim, now: Now) {
-        if let Some(state) = self.sessions.get_mut(&no).and_then(|it| it.moving.fragment_mut(log)) {
-            state.is_heard = true;
+        if let Some(segment) = self.sessions.get_mut(&no).and_then(|it| it.moving.segment_mut(log))
+        {
+            segment.state.apply(SegmentEvent::HistoryKnown);
         }
         self.review_doubt(no, now);
     }
 
-    /// The session's claim is stored: its older logs are asked for. An old owner that seals its log
-    /// for a claim that a crash takes back would be told that nobody wants the log.
+    /// The session's claim is stored: its older segments are asked for. An old owner that seals its segment
+    /// for a claim that a crash takes back would be told that nobody wants the segment.
     pub(in crate::shard) fn claim_stored(&mut self, no: SessionNo, now: Now) {
         if let Some(moves) = self.sessions.get_mut(&no).and_then(|s| s.moving.kept()) {
-            moves.fragments.values_mut().for_each(|state| state.import.begin(now.mono));
+            moves.segments.values_mut().for_each(|segment| segment.import.begin(now.mono));
         }
         self.claimed(no, now);
     }
@@ -259,7 +271,7 @@ impl Shard {
             self.put_registry(no);
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let due: Vec<Claim> = session.moving.fragments.keys().copied().collect();
+        let due: Vec<Claim> = session.moving.segments.keys().copied().collect();
         self.note_claims(no, now);
         for fragment in due {
             self.importing.insert(no);
@@ -275,9 +287,15 @@ impl Shard {
     fn ask(&mut self, no: SessionNo, fragment: Claim, now: Now) {
         let is_absent = self.is_absent(fragment.node);
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let Some(state) = session.moving.fragment_mut(fragment) else { return };
-        let actions = state.import.handle_timeout(now.mono);
-        if !std::mem::replace(&mut state.is_absent, is_absent) && is_absent {
+        let Some(segment) = session.moving.segment_mut(fragment) else { return };
+        let actions = segment.import.handle_timeout(now.mono);
+        let was_absent = segment.state.is_absent();
+        segment.state.apply(SegmentEvent::Asked(if is_absent {
+            Source::Absent
+        } else {
+            Source::Reachable
+        }));
+        if is_absent && !was_absent {
             self.shared.counters.order_given_up(1);
             self.watch_trail(no, now);
             self.watch_ahead(no, now);
@@ -290,19 +308,21 @@ impl Shard {
         }
     }
 
-    /// Takes in what the session was at the giver.
+    /// Takes in what the session was at the source.
     fn take_header(&mut self, no: SessionNo, fragment: Claim, header: &SealedHeader, now: Now) {
         self.take_will(no, header, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.moving.change().hear_later(fragment);
-        let decides = session.moving.claiming == Some(fragment);
+        let decides = session.moving.claiming() == Some(fragment);
         // Who was here when its client went elsewhere, and was not told, is owed what comes late.
-        // The header of an older log may be here before the one that decides.
+        // The header of an older segment may be here before the one that decides.
         let came =
-            session.moving.claiming.is_some() && session.subscriptions.keys().next().is_none();
-        let Some(state) = session.moving.fragment_mut(fragment) else { return };
-        state.sealed_at = header.end;
-        state.headed |= !decides;
+            session.moving.claiming().is_some() && session.subscriptions.keys().next().is_none();
+        let Some(segment) = session.moving.segment_mut(fragment) else { return };
+        segment.sealed_at = header.end;
+        if !decides {
+            segment.state.apply(SegmentEvent::Skip);
+        }
         if decides {
             session.moving.change().unproven = None;
         }
@@ -310,14 +330,14 @@ impl Shard {
             merge_entry(session, header);
         }
         for older in &header.open_fragments {
-            let known = *older == session.claim || session.moving.fragments.contains_key(older);
+            let known = *older == session.claim || session.moving.segments.contains_key(older);
             if !known {
-                session.moving.change().fragments.insert(*older, Fragment::to_pull(false, now));
+                session.moving.change().segments.insert(*older, Segment::to_pull(false, now));
             }
         }
         session.moving.change().storing += 1;
         // A client that was served before the header came has sent those PUBLISH again.
-        if session.moving.claiming.is_some() {
+        if session.moving.claiming().is_some() {
             self.take_received(no, fragment, header);
         } else if session.moving.doubt.ids_from.is_some() {
             self.take_late_received(no, fragment, header);
@@ -334,13 +354,14 @@ impl Shard {
         self.turn.when_durable(Effect::HeaderStored { session: no, fragment });
     }
 
-    /// The header is stored: the client may be told, and the log pulled.
+    /// The header is stored: the client may be told, and the segment pulled.
     pub(in crate::shard) fn header_stored(&mut self, no: SessionNo, fragment: Claim, now: Now) {
         self.not_storing(no);
         let hold = now.mono + self.config.handover_hold;
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let is_headed = session.moving.fragments.get(&fragment).is_none_or(|it| it.headed);
-        let decides = session.moving.claiming == Some(fragment) && is_headed;
+        let is_headed =
+            session.moving.segments.get(&fragment).is_none_or(|it| !it.state.awaits_header());
+        let decides = session.moving.claiming() == Some(fragment) && is_headed;
         if decides {
             // Nobody was served until now, so that nothing waited long.
             let moves = session.moving.change();
@@ -350,11 +371,11 @@ impl Shard {
         }
         session.hold();
         if decides {
-            self.owner_heard(no, true, now);
+            self.source_answered(no, true, now);
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let Some(state) = session.moving.fragment_mut(fragment) else { return };
-        let actions = state.import.header_durable(now.mono);
+        let Some(segment) = session.moving.segment_mut(fragment) else { return };
+        let actions = segment.import.header_durable(now.mono);
         self.act(no, fragment, actions, now);
         self.ask_route_head(no);
         self.claim_stored(no, now);
@@ -387,22 +408,22 @@ impl Shard {
         let moves = session.moving.change();
         moves.routes_token = None;
         let mut all = Vec::new();
-        let hasty = moves.fragments.len().saturating_sub(FRAGMENTS_PATIENT);
+        let hasty = moves.segments.len().saturating_sub(SEGMENTS_PATIENT);
         if hasty > 0 {
-            // Not all that was planned elsewhere comes by the older logs.
+            // Not all that was planned elsewhere comes by the older segments.
             self.shared.arrivals.forget(no);
             moves.forget_arrival();
         }
-        for (place, (fragment, state)) in moves.fragments.iter_mut().enumerate() {
-            all.push((*fragment, state.import.routed(head, place >= hasty)));
+        for (place, (fragment, segment)) in moves.segments.iter_mut().enumerate() {
+            all.push((*fragment, segment.import.routed(head, place >= hasty)));
         }
         for (fragment, actions) in all {
             self.act(no, fragment, actions, now);
         }
     }
 
-    /// An older log is over.
-    pub(super) fn fragment_finished(
+    /// An older segment is over.
+    pub(super) fn segment_finished(
         &mut self,
         no: SessionNo,
         fragment: Claim,
@@ -411,7 +432,7 @@ impl Shard {
     ) {
         let linger = self.config.handover_linger + SEEN_BEYOND_LINGER;
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        session.moving.change().fragments.remove(&fragment);
+        session.moving.change().segments.remove(&fragment);
         let how = if held { "imported" } else { "nothing was there" };
         self.journal.ends(&session.client, fragment, Side::Taking, how, now);
         if let Some(entry) = &mut session.entry {
@@ -419,23 +440,23 @@ impl Shard {
         }
         let moves = session.moving.change();
         moves.straight.end_one();
-        if moves.fragments.is_empty() {
+        if moves.segments.is_empty() {
             moves.seen.until = Some(now.mono + linger);
             moves.straight.clear();
             self.importing.remove(&no);
         }
         session.hold();
         let moves = session.moving.change();
-        let decides = moves.claiming == Some(fragment);
-        if decides && !held && !moves.passed_on && moves.ask_later(fragment, now) {
+        let decides = moves.claiming() == Some(fragment);
+        if decides && !held && !moves.state.is_deferred() && moves.ask_later(fragment, now) {
             self.store_claim(no);
         } else if decides {
             // The node that was thought to have the session has none.
-            if moves.passed_on && moves.doubt.ids_from.is_none() {
-                moves.doubt.await_next_ids(&moves.fragments);
+            if moves.state.is_deferred() && moves.doubt.ids_from.is_none() {
+                moves.doubt.await_next_ids(&moves.segments);
             }
-            let held = held || moves.passed_on;
-            self.owner_heard(no, held, now);
+            let held = held || moves.state.is_deferred();
+            self.source_answered(no, held, now);
             if !self.sessions.contains_key(&no) {
                 return;
             }
@@ -446,12 +467,12 @@ impl Shard {
         self.follow_received(no, now);
         self.review_doubt(no, now);
         self.put_registry(no);
-        // What waited for the log does so no longer.
+        // What waited for the segment does so no longer.
         self.watch_ahead(no, now);
         self.pump(no, now);
         let ended = self.sessions.get(&no).is_some_and(|session| {
             let has_client = session.conn.is_some() || session.pending.is_some();
-            session.moving.fragments.is_empty() && !session.is_durable() && !has_client
+            session.moving.segments.is_empty() && !session.is_durable() && !has_client
         });
         if ended {
             self.park(no, now);
@@ -474,30 +495,31 @@ impl Shard {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let is_silent = |log: Claim| self.shared.silences.since(log.node).is_some();
         let waits_for_disk =
-            session.moving.waits_for_disk() && !session.moving.claiming.is_some_and(is_silent);
+            session.moving.waits_for_disk() && !session.moving.claiming().is_some_and(is_silent);
         if (session.moving.rests_on_token() || waits_for_disk)
             && let Some(pending) = session.pending.as_mut().filter(|it| it.deadline <= now.mono)
         {
-            // The owner is not given up before the homes have answered, nor for this node's own fsync.
+            // The owner is not given up before the registry replicas have answered, nor for this node's own fsync.
             pending.deadline = now.mono + self.config.handover_unreachable_wait.max(TOKEN_WAIT_MIN);
         }
         let overdue = session.pending.as_ref().filter(|pending| pending.deadline <= now.mono);
         if let Some(conn) = overdue.map(|pending| pending.conn) {
-            match session.moving.homes {
-                Homes::OwnerHeard { .. } => self.homes_heard(no, None, now),
-                Homes::Asked | Homes::Heard => self.owner_unreachable(no, conn, now),
+            match session.moving.state.registry() {
+                Registry::SourceFirst { .. } => self.registry_answered(no, None, now),
+                Registry::Asked | Registry::Answered => self.owner_unreachable(no, conn, now),
             }
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let due = |state: &Fragment| state.import.poll_timeout().is_some_and(|at| at <= now.mono);
-        let fragments = session.moving.fragments.iter().filter(|(_, state)| due(state));
+        let due =
+            |segment: &Segment| segment.import.poll_timeout().is_some_and(|at| at <= now.mono);
+        let fragments = session.moving.segments.iter().filter(|(_, segment)| due(segment));
         let due: Vec<Claim> = fragments.map(|(claim, _)| *claim).collect();
         for fragment in due {
             self.ask(no, fragment, now);
         }
         let Some(session) = self.sessions.get(&no) else { return };
-        let given_up = session.moving.fragments.iter().filter(|(_, state)| {
-            let ends = state.search.as_ref().and_then(|search| search.ends);
+        let given_up = session.moving.segments.iter().filter(|(_, segment)| {
+            let ends = segment.search.as_ref().and_then(|search| search.ends);
             ends.is_some_and(|ends| ends <= now.mono)
         });
         for fragment in given_up.map(|(claim, _)| *claim).collect::<Vec<Claim>>() {
@@ -505,13 +527,13 @@ impl Shard {
         }
     }
 
-    /// A link leads to a node that may hold logs of a session.
+    /// A link leads to a node that may hold segments of a session.
     pub(in crate::shard) fn ask_linked(&mut self, no: SessionNo, peer: NodeKey, now: Now) {
         let session = self.sessions.get_mut(&no).filter(|session| !session.is_sealed());
         let Some(moves) = session.and_then(|session| session.moving.kept()) else { return };
-        let logs = moves.fragments.iter_mut().filter(|(log, _)| log.node == peer);
+        let logs = moves.segments.iter_mut().filter(|(log, _)| log.node == peer);
         let all: Vec<_> =
-            logs.map(|(log, state)| (*log, state.import.handle_peer_up(now.mono))).collect();
+            logs.map(|(log, segment)| (*log, segment.import.handle_peer_up(now.mono))).collect();
         for (log, actions) in all {
             self.act(no, log, actions, now);
             self.wait_for_turn(no, log, now);

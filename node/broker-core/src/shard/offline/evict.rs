@@ -175,7 +175,7 @@ impl Shard {
         settled
             && stored
             // Each load would restart the wait of such a Will, which then never ends.
-            && !(session.moving.unconfirmed && session.will.is_some())
+            && !(session.moving.is_unconfirmed() && session.will.is_some())
             && session.moving.is_at_rest()
             && session.is_on_disk()
             && dues.iter().all(|due| due.at().is_none_or(|at| at > soon))

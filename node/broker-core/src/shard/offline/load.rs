@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
-use verge_mesh_proto::handover::{Import, ImportConfig};
 use verge_model::{Class, ClientKey, MessageId, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{
@@ -32,8 +31,6 @@ use crate::record::{queue_bytes_of, subscription_from_record};
 use crate::shard::Shard;
 use crate::shard::api::{SessionNo, ShardIndex};
 use crate::shard::handover::reorder::is_in_line;
-use crate::shard::handover::source::REMINDER_FIRST;
-use crate::shard::handover::state::Fragment;
 use crate::shard::handover::target::SEEN_BEYOND_LINGER;
 use crate::shard::offline::preload::Ahead;
 use crate::shard::offline::queue_summary::Noted;
@@ -441,34 +438,15 @@ impl Shard {
         }
         session.inbound = received.into_iter().filter_map(PacketId::new).collect();
         session.restore_received(received_on_streams.into_iter().filter_map(PacketId::new));
-        for fragment in &record.open_fragments {
-            let mut import = Import::new(ImportConfig::default(), now.mono);
-            import.begin(now.mono);
-            let state = Fragment::new(import, fragment.headed, now);
-            let moves = session.moving.change();
-            if moves.fragments.insert(fragment.claim, state).is_some() {
-                let earlier = moves.doubt.ids_from.replace(fragment.claim);
-                moves.doubt.ids_from_before.extend(earlier);
-            }
-        }
-        if !session.moving.fragments.is_empty() && !sealed {
-            let moves = session.moving.change();
-            moves.claiming = record.open_fragments.iter().find(|it| !it.headed).map(|it| it.claim);
-            // A session that was claimed without its client takes the Will of the awaited header.
-            moves.offered = moves.claiming.is_some()
-                && record.disconnected_at.is_some()
-                && record.will.is_none();
-            moves.hold_until = Some(now.mono + self.config.handover_hold);
-            moves.forget_arrival();
-            moves.doubt.restored_at = Some(now.mono);
+        session.moving.restore_segments(&record.open_fragments, now);
+        if session.moving.is_importing() && !sealed {
+            session.moving.resume_import(&record, now.mono + self.config.handover_hold, now);
             session.hold();
             self.importing.insert(no);
         }
-        if !session.moving.fragments.is_empty() || !seen.is_empty() {
+        if session.moving.is_importing() || !seen.is_empty() {
             session
                 .moving
-                .change()
-                .seen
                 .remember(seen, now.mono + self.config.handover_linger + SEEN_BEYOND_LINGER);
         }
         // What is noted of it was taken on before.
@@ -503,10 +481,10 @@ impl Shard {
             self.turn.batch.delete_queue(key);
             self.turn.batch.delete_inflight(key);
         }
-        let moves = sealed || !session.moving.fragments.is_empty();
-        let moves = moves || session.moving.seen.until.is_some();
+        let moves = sealed || session.moving.is_importing();
+        let moves = moves || session.moving.remembers();
         if self.config.mesh && record.confirmed_in != self.shared.incarnation {
-            session.moving.change().unconfirmed = true;
+            session.moving.note_restart();
         }
         self.take_times(&mut session, &record, now);
         match record.state {
@@ -531,7 +509,7 @@ impl Shard {
                     // What was gathered is all there is, and can be given.
                     given: gathered.then(OrderKey::default),
                 }));
-                session.moving.change().reminder = Some((now.mono, REMINDER_FIRST));
+                session.moving.remind_at(now.mono);
                 self.sealed.insert((record.client, record.claim), no);
             }
         }
@@ -576,9 +554,9 @@ impl Shard {
             if session.moving.note_seen(name) {
                 self.turn.batch.put_seen(no.0, name, now.wall);
             }
-            let imports = !session.moving.fragments.is_empty() && !session.is_sealed();
+            let imports = session.moving.is_importing() && !session.is_sealed();
             if lane == LANE_OWN && imports && is_in_line(message.id, false) {
-                session.moving.change().straight.note_unawaited(&message);
+                session.moving.note_unawaited(&message);
             }
         }
     }
@@ -595,13 +573,12 @@ impl Shard {
         if let Some(will) = &session.will {
             let delay = will.delay_secs.min(session.expiry_secs.unwrap_or(u32::MAX));
             let mut due = left(delay);
-            if session.moving.unconfirmed {
+            if session.moving.is_unconfirmed() {
                 due = due.max(now.mono + WILL_RETURN_WAIT);
             }
             session.will_due = due.into();
         }
-        if since != record.disconnected_at || since.is_none() && session.moving.fragments.is_empty()
-        {
+        if since != record.disconnected_at || since.is_none() && !session.moving.is_importing() {
             self.turn.put_session(session);
         }
     }

@@ -89,7 +89,7 @@ fn subscriber(shard: &Shard, delivery: &Delivery) -> Subscriber {
         && session.outbound.would_send()
         && session.moving.is_at_rest()
         && !shard.turn.replays.has(session.no)
-        && !shard.wide.has(session.no);
+        && !shard.fanout.has(session.no);
     if is_ready { Subscriber::Ready } else { Subscriber::Busy }
 }
 

@@ -157,7 +157,7 @@ impl Shard {
 
     /// What may be taken on at once of so many debts; `None`: all.
     fn part_of(&self, debts: usize) -> Option<usize> {
-        (debts > AT_ONCE / UNKNOWN || !self.wide.is_empty()).then_some(AT_ONCE)
+        (debts > AT_ONCE / UNKNOWN || !self.fanout.is_empty()).then_some(AT_ONCE)
     }
 
     fn take_or_wait(&mut self, delivery: Delivery, left: &mut Option<usize>, now: Now) {
@@ -169,7 +169,7 @@ impl Shard {
         let cost = match self.sessions.get(&no) {
             // How full its queue is, publishers must know.
             Some(session) if session.conn.is_some() => {
-                for before in self.wide.take(no).into_iter().flatten() {
+                for before in self.fanout.take(no).into_iter().flatten() {
                     self.take_delivery(before, now);
                 }
                 return self.take_delivery(delivery, now);
@@ -179,9 +179,9 @@ impl Shard {
             None if self.parking.slots().has(no) => 0,
             None => UNKNOWN,
         };
-        if cost > *left || self.wide.has(no) {
-            self.wide.push(delivery);
-            if self.wide.waiting > WAITING_MAX {
+        if cost > *left || self.fanout.has(no) {
+            self.fanout.push(delivery);
+            if self.fanout.waiting > WAITING_MAX {
                 self.take_next(now);
             }
         } else {
@@ -198,14 +198,14 @@ impl Shard {
         {
             left = left.saturating_sub(cost);
         }
-        while let Some(asker) = self.wide.pop_asker() {
+        while let Some(asker) = self.fanout.pop_asker() {
             self.answer_asker(asker);
         }
     }
 
     /// Takes on the debts of the next session; what that cost.
     fn take_next(&mut self, now: Now) -> Option<usize> {
-        let debts = self.wide.pop()?;
+        let debts = self.fanout.pop()?;
         let is_known = debts.first().is_some_and(|debt| self.sessions.contains_key(&debt.session));
         let cost = if is_known { debts.len() } else { UNKNOWN + debts.len() };
         debts.into_iter().for_each(|delivery| self.take_delivery(delivery, now));
@@ -214,11 +214,11 @@ impl Shard {
 
     /// Answers when all that was planned so far is with its sessions.
     pub(in crate::shard) fn answer_behind(&mut self, asker: Asker) {
-        if self.wide.is_empty() {
+        if self.fanout.is_empty() {
             return self.answer_asker(asker);
         }
-        let number = self.wide.number();
-        self.wide.asked.push_back((number, asker));
+        let number = self.fanout.number();
+        self.fanout.asked.push_back((number, asker));
     }
 
     fn answer_asker(&mut self, asker: Asker) {

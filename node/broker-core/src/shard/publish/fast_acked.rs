@@ -120,7 +120,7 @@ impl Shard {
                 return false;
             }
         }
-        let Self { sessions, conns, turn, config, frames, tally, spare, wide, authz, .. } = self;
+        let Self { sessions, conns, turn, config, frames, tally, spare, fanout, authz, .. } = self;
         let Some(session) = sessions.get_mut(&found.session) else { return false };
         let conn = session.conn.and_then(|id| conns.get_mut(&id));
         let is_ready = |conn: &&mut crate::shard::Conn| {
@@ -137,7 +137,7 @@ impl Shard {
         let mut packet_id = None;
         if qos != QoS::AtMostOnce {
             session.outbound.tell_time(now.mono);
-            let is_clear = session.outbound.is_clear() && !wide.has(session.no);
+            let is_clear = session.outbound.is_clear() && !fanout.has(session.no);
             if session.is_durable() || !is_clear || !session.moving.is_at_rest() {
                 return false;
             }

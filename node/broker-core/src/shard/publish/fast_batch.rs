@@ -60,7 +60,7 @@ impl Shard {
         let may_wait =
             || self.turn.is_order_held(id) || extensions.events.is_on(EventKind::Dropped);
         !self.turn.is_full()
-            && !self.trails.is_any()
+            && !self.barriers.is_any()
             && !self.shared.router.pressure().is_any()
             && burst.qos <= self.config.qos_max
             && burst.topic.len() <= TOPIC_BYTES_MAX
@@ -141,7 +141,7 @@ impl Shard {
         if !is_plain || burst.qos.min(found.qos) == QoS::AtMostOnce {
             return is_plain.then_some(room);
         }
-        if session.is_durable() || self.wide.has(session.no) || !session.moving.is_at_rest() {
+        if session.is_durable() || self.fanout.has(session.no) || !session.moving.is_at_rest() {
             return None;
         }
         session.outbound.tell_time(now.mono);

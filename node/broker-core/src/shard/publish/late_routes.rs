@@ -19,7 +19,7 @@ pub(in crate::shard) struct Backfill {
 impl Shard {
     /// Goes on with it, unless the last batch is still to be stored.
     pub(in crate::shard) fn make_up(&mut self, now: Now) {
-        if self.making_up.storing {
+        if self.backfill.storing {
             return;
         }
         let stores = self.planner.make_up(now, &mut self.turn.batch);
@@ -28,10 +28,10 @@ impl Shard {
             self.turn.promise(self.config.promise);
         }
         if stores || owes {
-            self.making_up.storing = true;
+            self.backfill.storing = true;
             self.turn.when_durable(Effect::MadeUp);
         }
-        if !owes && std::mem::take(&mut self.making_up.barrier) {
+        if !owes && std::mem::take(&mut self.backfill.barrier) {
             self.turn.when_durable(Effect::Barrier);
         }
     }
@@ -39,13 +39,13 @@ impl Shard {
     /// A batch of it is stored, or will not be.
     pub(in crate::shard) fn made_up(&mut self, is_stored: bool, now: Now) {
         self.shared.counters.late_routes_missed(usize::from(!is_stored));
-        self.making_up.storing = false;
+        self.backfill.storing = false;
         self.make_up(now);
     }
 
     /// The hub wants to hear when all that was planned so far is stored.
     pub(in crate::shard) fn handle_barrier(&mut self, now: Now) {
-        self.making_up.barrier = true;
+        self.backfill.barrier = true;
         self.make_up(now);
     }
 

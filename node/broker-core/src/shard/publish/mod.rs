@@ -1,7 +1,7 @@
 //! Inbound messages: accepts a client's PUBLISH and acknowledges it (MQTT 5.0, 3.3 and 4.3).
 //!
-//! Owns the `Shard` fields `planner`, `frames`, `authors`, `wide`, `delayed`, `events`,
-//! `making_up`, `publishers` and `verifications`.
+//! Owns the `Shard` fields `planner`, `frames`, `authors`, `fanout`, `delayed`, `events`,
+//! `backfill`, `publishers` and `verifications`.
 //! Called by `dispatch` with packets, commits and timers, by `turn` with bursts, and
 //! by `handover` when a publish barrier lifts. `session` and `replication` call it to publish
 //! Wills; `session`, `connection` and `subscribe` to publish client events; `access` and
@@ -126,7 +126,7 @@ impl Shard {
         {
             return is_read;
         }
-        if self.trails.is_any()
+        if self.barriers.is_any()
             && let Some(is_read) = self.wait_for_trail(via, no, publish, now)
         {
             return is_read;

@@ -110,8 +110,8 @@ impl Shard {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let stays = session.conn.is_some()
             || session.is_sealed()
-            || session.moving.seen.until.is_some()
-            || !session.moving.fragments.is_empty();
+            || session.moving.remembers()
+            || session.moving.is_importing();
         if !stays {
             session.outbound.put_away();
         }

@@ -55,11 +55,11 @@ impl Shard {
         let timely_until = now.mono + TIMELY.max(self.config.handover_lookup);
         self.starts.insert(client.clone(), Start { ticket, claim, timely_until, heard: None });
         self.begin(claim, pending, now);
-        self.ask_homes(ticket, Lookup::Clean(client), now);
+        self.ask_registry(ticket, Lookup::Clean(client), now);
     }
 
     /// Whether a greater claim may be that of the session which a clean start replaces. It waits for the homes then.
-    pub(super) fn may_be_replaced(
+    pub(in crate::shard) fn may_be_replaced(
         &mut self,
         client: &ClientKey,
         winner: Claim,
@@ -163,9 +163,9 @@ impl Shard {
 
     /// Ends a session that its client wants no more, and with it the logs that it left at other nodes.
     pub(in crate::shard) fn end_with_logs(&mut self, no: SessionNo, settled: Settled, now: Now) {
-        if let Some(session) = self.sessions.get(&no).filter(|it| !it.moving.fragments.is_empty()) {
+        if let Some(session) = self.sessions.get(&no).filter(|it| it.moving.is_importing()) {
             let (client, claim) = (session.client.clone(), session.claim);
-            for log in session.moving.fragments.keys().copied().collect::<Vec<_>>() {
+            for log in session.moving.claims().copied().collect::<Vec<_>>() {
                 self.refuse_handover(log.node, &client, log, claim, Refusal::Unknown);
             }
         }
@@ -208,7 +208,7 @@ impl Shard {
         let open = self.found(client, now).and_then(|no| self.sessions.get(&no));
         let is_asked = open.is_some_and(|session| session.claim == by);
         if let Some(session) = open.filter(|session| session.claim == log) {
-            let (no, waits) = (session.no, session.moving.superseded == Some(by));
+            let (no, waits) = (session.no, session.moving.superseded() == Some(by));
             if is_over {
                 self.discard(no, now);
                 self.ended.note(client, by);
@@ -240,7 +240,7 @@ impl Shard {
         let Some(session) = self.sessions.get(&no) else { return false };
         let (client, claim) = (session.client.clone(), session.claim);
         let is_over = |entry: &Replica| entry.owner.val.clean && entry.has_outlived(log);
-        let is_pulled = session.moving.fragments.contains_key(&log);
+        let is_pulled = session.moving.pulls(log);
         if from == log.node && !is_pulled && session.entry.as_deref().is_some_and(is_over) {
             self.refuse_handover(from, &client, log, claim, Refusal::Unknown);
             return true;
@@ -249,7 +249,7 @@ impl Shard {
     }
 
     /// The session has ended at another node, or its client started clean there.
-    pub(super) fn discard(&mut self, no: SessionNo, now: Now) {
+    pub(in crate::shard) fn discard(&mut self, no: SessionNo, now: Now) {
         // A client that is yet to be told anything is after the session that follows.
         let waiting = self.sessions.get_mut(&no).and_then(|session| session.pending.take());
         self.end_connection_here(no, now);

@@ -37,13 +37,13 @@ impl Shard {
         let Some(session) = session else { return false };
         let left = session.overdue(now).map(|it| self.shared.doubt.limit.saturating_sub(it));
         let Some(left) = left.filter(|left| !left.is_zero()) else { return false };
-        let is_claimed = session.is_sealed() || session.moving.superseded.is_some();
+        let is_claimed = session.is_sealed() || session.moving.superseded().is_some();
         session.expires_due =
             (now.mono + if is_claimed { left } else { left.min(ASK_AGAIN) }).into();
         let (client, due) = (session.client.clone(), session.expires_due);
         if !is_claimed && !self.has_clean_lookups_max() {
             let ticket = self.number();
-            self.ask_homes(ticket, Lookup::Expiry(client, due.at()), now);
+            self.ask_registry(ticket, Lookup::Expiry(client, due.at()), now);
         }
         true
     }

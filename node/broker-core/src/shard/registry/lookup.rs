@@ -8,12 +8,8 @@ use verge_mesh_proto::handover::{Body, HandoverFrame, Refusal};
 use verge_model::{Claim, ClientKey, Millis, Now};
 use verge_mqtt_proto::ReasonCode;
 
-use crate::ledger::Settled;
 use crate::shard::api::{Answered, ConnId, HubMail, Output, SessionNo, Unreachable};
 use crate::shard::handover::offer::Offered;
-use crate::shard::handover::state::Homes;
-use crate::shard::registry::roaming_token::Unproven;
-use crate::shard::registry::update::Replica;
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::{Shard, Timer};
 
@@ -81,7 +77,7 @@ impl Shard {
             return self.put_lookup(ticket, Lookup::Again(Box::new(pending)));
         }
         let named = pending.token;
-        self.ask_homes(ticket, Lookup::Resume(Box::new(pending)), now);
+        self.ask_registry(ticket, Lookup::Resume(Box::new(pending)), now);
         if let Some(owner) = named {
             self.claim_by_token(ticket, owner, now);
         }
@@ -133,7 +129,7 @@ impl Shard {
         assert_eq!(self.seeking.len(), count);
     }
 
-    pub(in crate::shard) fn ask_homes(&mut self, ticket: u64, lookup: Lookup, now: Now) {
+    pub(in crate::shard) fn ask_registry(&mut self, ticket: u64, lookup: Lookup, now: Now) {
         let client = lookup.client().clone();
         // A session of this node is served without their word.
         let is_here = matches!(lookup, Lookup::Resume(_) | Lookup::Verify(_))
@@ -165,7 +161,7 @@ impl Shard {
             Lookup::Confirm(client) => {
                 if let Some(no) = self.open_of(&client) {
                     let entry = entry.or_else(|| self.entry_of_sealed(&client));
-                    self.homes_heard(no, entry, now);
+                    self.registry_answered(no, entry, now);
                     self.count_silence(&client, now);
                 }
             }
@@ -185,7 +181,7 @@ impl Shard {
                 let open = self.found(&pending.client, now);
                 let unconfirmed = open
                     .and_then(|no| self.sessions.get(&no))
-                    .is_some_and(|session| session.moving.unconfirmed);
+                    .is_some_and(|session| session.moving.is_unconfirmed());
                 let is_living = entry.as_ref().is_some_and(|entry| !entry.is_ended());
                 let known = is_living && !unconfirmed;
                 if (open.is_none() || unconfirmed)
@@ -238,17 +234,6 @@ impl Shard {
         }
     }
 
-    /// A session that no home knows is asked for where it once went from here. It has most likely ended since, so
-    /// that it is present only if that node says so.
-    fn doubt_pointer(&mut self, client: &ClientKey) {
-        let session = self.open_of(client).and_then(|no| self.sessions.get_mut(&no));
-        if let Some(moves) =
-            session.and_then(|it| it.moving.kept()).filter(|it| it.claiming.is_some())
-        {
-            moves.unproven = Some(Unproven::default());
-        }
-    }
-
     /// A session was begun whose client may have one in a region that could not be asked.
     pub(super) fn tell_all_regions(&mut self, client: &ClientKey) {
         let Some(no) = self.open_of(client) else { return };
@@ -282,95 +267,15 @@ impl Shard {
         self.put_lookup(ticket, Lookup::Confirm(client.clone()));
         self.resume_from(*pending, Some(entry), now);
         let no = self.open_of(&client)?;
-        self.sessions.get_mut(&no)?.moving.change().homes = Homes::Asked;
+        self.sessions.get_mut(&no)?.moving.note_registry_asked();
         Some(no)
-    }
-
-    /// The owner of a session that is claimed said whether it has it. If the session's homes are still
-    /// to be heard, they may know a later one.
-    pub(in crate::shard) fn owner_heard(&mut self, no: SessionNo, held: bool, now: Now) {
-        let Some(session) = self.sessions.get_mut(&no) else { return };
-        let moves = session.moving.change();
-        if moves.homes != Homes::Heard {
-            moves.homes = Homes::OwnerHeard { held };
-            return;
-        }
-        moves.claiming = None;
-        if !held && session.pending.is_none() {
-            return self.end_session(no, Settled::Discarded, now);
-        }
-        self.admit_pending(no, held, now);
-    }
-
-    /// The homes of a session that this node claims already said what they know of it, or will not.
-    pub(in crate::shard) fn homes_heard(
-        &mut self,
-        no: SessionNo,
-        entry: Option<Box<RegistryEntry>>,
-        now: Now,
-    ) {
-        let Some(session) = self.sessions.get_mut(&no) else { return };
-        let Some(moves) = session.moving.kept().filter(|moves| moves.homes != Homes::Heard) else {
-            return;
-        };
-        let heard = std::mem::replace(&mut moves.homes, Homes::Heard);
-        let (client, claim, claiming) = (session.client.clone(), session.claim, moves.claiming);
-        let owner = entry.as_ref().map(|entry| entry.owner_claim());
-        let has_ended = owner >= claiming && entry.as_ref().is_some_and(|entry| entry.is_ended());
-        moves.has_ended |= has_ended;
-        let mut is_unknown_here = owner > Some(claim);
-        if let (Some(theirs), Some(ours)) = (entry, &mut session.entry)
-            && let Err(error) = ours.merge((*theirs).clone())
-        {
-            tracing::warn!(%error, "a session's registry entry was not merged");
-            if owner == Some(claim) {
-                (*ours, is_unknown_here) = (Replica::new(*theirs), true);
-            }
-        }
-        if let Some(by) = owner.filter(|by| by.node == self.config.node && is_unknown_here) {
-            // An earlier incarnation of this node made that claim, and its disk does not know.
-            session.moving.change().unproven = None;
-            self.claim_beyond(no, by, now);
-            if let Some(moves) = self.sessions.get_mut(&no).and_then(|it| it.moving.kept()) {
-                moves.has_ended = has_ended;
-            }
-            return;
-        }
-        let later = owner.filter(|by| *by != claim && Some(*by) > claiming);
-        if let Some(by) = later.filter(|by| by.node != self.config.node) {
-            // Its client was there since.
-            let is_untold = session.moving.change().unproven.take().is_some();
-            self.claim_again(no, by, now);
-            if let Some(moves) = self.sessions.get_mut(&no).and_then(|it| it.moving.kept()) {
-                moves.has_ended = has_ended;
-            }
-            if is_untold {
-                self.put_registry(no);
-                // If its client has gone again, that owner is to come for what is here.
-                self.give_way(&client, by, false, now);
-            }
-            return;
-        }
-        let logs = session.entry.iter().flat_map(|ours| ours.open_fragments());
-        let older: Vec<Claim> = logs.filter(|log| *log < claim).collect();
-        for log in older {
-            self.learn_fragment(&client, log, claim, now);
-        }
-        if let Homes::OwnerHeard { held } = heard {
-            self.adopt_subscriptions(no, now);
-            self.owner_heard(no, held, now);
-        }
-        self.check_token(no, owner, now);
     }
 
     /// The homes of a session of this node said what they know of it.
     fn confirm(&mut self, no: SessionNo, entry: Option<Box<RegistryEntry>>) {
         let node = self.config.node;
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        if let Some(moves) = session.moving.kept() {
-            moves.unconfirmed = false;
-        }
-        session.moving.tidy();
+        session.moving.confirm();
         let Some(theirs) = entry else { return };
         let owner = theirs.owner.marker;
         let is_over = owner > session.claim || owner == session.claim && theirs.is_ended();
@@ -379,7 +284,7 @@ impl Shard {
             return self.replace(no, *theirs);
         }
         if owner > session.claim && owner.node != node {
-            session.moving.change().superseded = session.moving.superseded.max(Some(owner));
+            session.moving.supersede(owner);
         }
         let Some(ours) = &mut session.entry else { return };
         if let Err(error) = ours.merge(*theirs) {
@@ -416,7 +321,7 @@ impl Shard {
                 let waiting = session.and_then(|it| it.pending.as_ref()).map(|it| it.conn);
                 // The claim stays, so the question does too.
                 let again = self.number();
-                self.ask_homes(again, Lookup::Confirm(client), now);
+                self.ask_registry(again, Lookup::Confirm(client), now);
                 if let Some(conn) = waiting {
                     self.refuse_unreachable(conn, now);
                 }
@@ -458,7 +363,7 @@ impl Shard {
             && let Some(Lookup::Again(pending)) = self.take_lookup(ticket)
         {
             let ticket = self.number();
-            self.ask_homes(ticket, Lookup::Resume(pending), now);
+            self.ask_registry(ticket, Lookup::Resume(pending), now);
         }
     }
 
@@ -468,7 +373,7 @@ impl Shard {
     pub(in crate::shard) fn ask_after(&mut self, log: LogThatWaits, now: Now) {
         if !self.has_clean_lookups_max() {
             let ticket = self.number();
-            self.ask_homes(ticket, Lookup::Waits(Box::new(log)), now);
+            self.ask_registry(ticket, Lookup::Waits(Box::new(log)), now);
         }
     }
 

@@ -3,7 +3,7 @@
 //! A *registry replica* (*home* in the code) is one of the three nodes that record a session's
 //! owner, subscriptions and log segments.
 //!
-//! Owns the `Shard` fields `lookups`, `seeking`, `starts`, `pointers`, `ended` and `apart`. Called
+//! Owns the `Shard` fields `lookups`, `seeking`, `starts`, `pointers`, `ended` and `partition`. Called
 //! by `session` at CONNECT and at a session's end, by `subscribe` and `connection` when
 //! subscriptions change, by `handover` and `offline` to check or announce ownership, and by
 //! `dispatch` with replies and timers.
@@ -11,23 +11,15 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `lookup` | asks the replicas who owns a session |
-//! | `resume` | asks them in the background when a client resumes here |
 //! | `update` | sends a session's entry to its replicas |
 //! | `clean_start` | discards older sessions after a Clean Start |
 //! | `partition` | takes a new epoch while a node is unreachable |
-//! | `conflicts` | resolves conflicting claims |
 //! | `expiry` | asks before a session expires |
-//! | `roaming_token` | a client's hint at the previous owner |
 //! | `tombstones` | remembers sessions that moved or ended |
-//! | `unreachable` | handles a CONNECT whose owner does not answer |
 
 pub(super) mod clean_start;
-mod conflicts;
 mod expiry;
 pub(super) mod lookup;
 pub(super) mod partition;
-mod resume;
-pub(super) mod roaming_token;
 pub(super) mod tombstones;
-pub(super) mod unreachable;
 pub(super) mod update;

@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 
 use rustc_hash::FxHashSet;
-use verge_mesh_proto::handover::{Import, ImportConfig};
 use verge_model::{Mutation, NodeKey, Now};
 use verge_mqtt_proto::TopicFilter;
 
@@ -42,16 +41,16 @@ impl Partition {
 impl Shard {
     fn is_apart(&self) -> bool {
         self.config.mesh
-            && (self.peers.is_empty() || !self.apart.lost.is_empty())
+            && (self.peers.is_empty() || !self.partition.lost.is_empty())
             && !Mutation::ResumedUnderOldClaim.is_on()
     }
 
     /// Claims a session of this node anew that is being resumed, if some node cannot be heard.
     pub(in crate::shard) fn claim_apart(&mut self, no: SessionNo, now: Now) {
-        if self.apart.claimed.len() >= CLAIMED_MAX {
-            self.apart.claimed.clear();
+        if self.partition.claimed.len() >= CLAIMED_MAX {
+            self.partition.claimed.clear();
         }
-        if !self.is_apart() || !self.has_entry(no) || !self.apart.claimed.insert(no) {
+        if !self.is_apart() || !self.has_entry(no) || !self.partition.claimed.insert(no) {
             return;
         }
         let Some(session) = self.sessions.get(&no) else { return };
@@ -61,10 +60,7 @@ impl Shard {
         let older = std::mem::replace(&mut session.claim, claim);
         // Another node may serve it under the same epoch, or have done so a moment ago.
         session.outbound.set_ids(claim.epoch, self.config.node.0 as u16);
-        for state in session.moving.kept().into_iter().flat_map(|it| it.fragments.values_mut()) {
-            state.import = Import::new(ImportConfig::default(), now.mono);
-            (state.search, state.received) = (None, None);
-        }
+        session.moving.restart_imports(now);
         if let Some(entry) = &mut session.entry {
             entry.mark_drained(older);
             entry.claim(claim, false);

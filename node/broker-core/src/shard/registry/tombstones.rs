@@ -70,7 +70,7 @@ impl Ended {
         self.claim_of(client).is_some()
     }
 
-    pub(super) fn claim_of(&self, client: &ClientKey) -> Option<Claim> {
+    pub(in crate::shard) fn claim_of(&self, client: &ClientKey) -> Option<Claim> {
         self.clients.get(&client.stable_hash()).copied()
     }
 }

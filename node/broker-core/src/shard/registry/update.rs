@@ -23,7 +23,6 @@ use crate::record::subscription_to_entry;
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
 use crate::shard::api::{HubMail, Output};
-use crate::shard::handover::state::Homes;
 use crate::shard::offline::load::{read_subscriptions, readable};
 use crate::shard::session::Session;
 use crate::shard::turn::Effect;
@@ -47,7 +46,7 @@ pub(crate) struct Replica {
     /// Those of them that are to be recorded even if they do not.
     anew: BTreeSet<TopicFilter>,
     /// Whether the session was served without its last owner, who may have given up what the entry still has.
-    pub(super) may_be_stale: bool,
+    pub(in crate::shard) may_be_stale: bool,
     /// When the homes are told of them at the latest.
     due: Option<Millis>,
 }
@@ -149,7 +148,7 @@ impl Shard {
         if session.is_durable() {
             self.turn.put_session(session);
         }
-        if session.moving.unproven.is_some() && session.moving.homes != Homes::Heard {
+        if session.moving.is_unverified() {
             // It may be long out of date, and they would answer that the session is to be discarded.
             return;
         }
@@ -269,10 +268,7 @@ pub(in crate::shard) fn merge_entry(session: &mut Session, header: &SealedHeader
         Ok(entry) => entry,
         Err(error) => return tracing::warn!(%error, "a session's subscriptions were not read"),
     };
-    let is_one_of_many = session.moving.merges() || !header.open_fragments.is_empty();
-    if let Some(log) = session.moving.fragment_mut(header.fragment).filter(|_| is_one_of_many) {
-        log.filters = Some(theirs.subscriptions().into_keys().collect());
-    }
+    session.moving.note_filters(header, &theirs);
     session.say_all();
     let Some(entry) = &mut session.entry else { return };
     if let Err(error) = entry.merge(theirs) {

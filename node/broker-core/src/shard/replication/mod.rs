@@ -11,13 +11,11 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `sender` | sends this shard's sessions to the backup node |
-//! | `recovery_request` | asks other nodes for a silent node's session |
 //! | `recovery_reply` | answers such a request |
 //! | `forward_index` | indexes the messages that wait for a silent node, by topic |
 //! | `wills` | replicates Wills, and publishes those of dead nodes |
 
 pub(super) mod forward_index;
 pub(super) mod recovery_reply;
-pub(super) mod recovery_request;
 pub mod sender;
 pub(super) mod wills;

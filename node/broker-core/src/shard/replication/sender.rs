@@ -131,7 +131,7 @@ impl Shard {
             .after(OrderKey::default())
             .any(|(entry, sent)| sent.is_some() && entry.qos == QoS::ExactlyOnce)
         {
-            session.moving.change().storing += 1;
+            session.moving.begin_storing();
             self.turn.when_durable(Effect::Resend(no));
         }
     }

@@ -95,7 +95,7 @@ impl Shard {
     pub(in crate::shard) fn ended_with_its_node(&mut self, no: SessionNo, now: Now) -> bool {
         let is_over = self.sessions.get(&no).is_some_and(|session| {
             let is_alone = session.conn.is_none() && session.pending.is_none();
-            is_alone && !session.is_durable() && session.moving.fragments.is_empty()
+            is_alone && !session.is_durable() && !session.moving.is_importing()
         });
         if is_over {
             self.end_session(no, Settled::Expired, now);

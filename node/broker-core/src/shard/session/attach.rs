@@ -18,8 +18,8 @@ use crate::shard::access::publish_limits::Meter;
 use crate::shard::access::session_key::note_realm;
 use crate::shard::api::{ConnId, Output, SessionNo};
 use crate::shard::connection::Phase;
-use crate::shard::registry::roaming_token;
-use crate::shard::registry::unreachable::WITHOUT_OWNER;
+use crate::shard::handover::roaming_token;
+use crate::shard::handover::unreachable::WITHOUT_OWNER;
 use crate::shard::registry::update::Replica;
 use crate::shard::turn::Effect;
 use crate::shard::turn::deadline::{Due, Moment};
@@ -106,7 +106,7 @@ impl Shard {
         let answer = conn.auth.as_deref_mut().and_then(Authentication::take_answer);
         let moves = config.mesh && session.is_durable() && conn.version().is_v5();
         let token = moves.then(|| roaming_token::write(&session.client, session.claim));
-        let unheard = session.moving.kept().is_some_and(|it| std::mem::take(&mut it.without_owner));
+        let unheard = session.moving.note_connack();
         let token = token.as_deref().map(|token| (TOKEN, token));
         let said: Vec<_> = token.into_iter().chain(unheard.then_some(WITHOUT_OWNER)).collect();
         let properties = ConnackProperties {
@@ -140,7 +140,7 @@ impl Shard {
             session.inbound.reconnected();
         }
         let unrepeated = session.inbound.unrepeated();
-        if !session.moving.fragments.is_empty() {
+        if session.moving.is_importing() {
             self.journal.served(session, &self.shared, now);
         }
         self.set_online(no, true);

@@ -28,8 +28,7 @@ use crate::parked::Counted;
 use crate::shard::access::authorize::logged;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo, Side};
 use crate::shard::connection::{Conn, Phase};
-use crate::shard::handover::state::Fragment;
-use crate::shard::registry::roaming_token;
+use crate::shard::handover::roaming_token;
 use crate::shard::registry::update::Replica;
 use crate::shard::session::Session;
 use crate::shard::turn::Effect;
@@ -198,7 +197,7 @@ impl Shard {
             return self.begin(claim, PendingConnect { expiry_secs: Some(0), ..pending }, now);
         }
         let session = open.and_then(|no| self.sessions.get(&no));
-        let has_left = session.is_some_and(|session| session.moving.superseded.is_some());
+        let has_left = session.is_some_and(|session| session.moving.superseded().is_some());
         // Its client may have gone on at another node since, and a clean start would end that session.
         let would_end = pending.clean_start && session.is_some_and(|it| it.entry.is_some());
         if is_abandoned && (has_left || would_end) {
@@ -212,7 +211,7 @@ impl Shard {
             self.take_over_here(no, now);
             let session = self.sessions.get(&no);
             // One that has ended with its connection does not say what its homes know.
-            let asks_first = session.map_or(self.config.mesh, |it| it.moving.unconfirmed);
+            let asks_first = session.map_or(self.config.mesh, |it| it.moving.is_unconfirmed());
             if !pending.clean_start && asks_first {
                 return self.seek(pending, now);
             }
@@ -281,19 +280,11 @@ impl Shard {
             &self.config,
         );
         session.leave.failures = self.parking.failures();
-        for fragment in fragments {
-            session
-                .moving
-                .change()
-                .fragments
-                .insert(fragment, Fragment::to_pull(fragment == owner, now));
-        }
-        session.moving.change().claiming = Some(owner);
-        session.moving.change().has_ended = has_ended;
+        let hold_until = now.mono + self.config.handover_unreachable_wait;
+        session.moving.begin(owner, fragments, has_ended, hold_until, now);
         session.outbound.keep_near();
         session.remember_from(now);
         session.entry = Some(Replica::new(*entry));
-        session.moving.change().hold_until = Some(now.mono + self.config.handover_unreachable_wait);
         session.hold();
         // The homes were asked when the client came.
         let wait = self.config.handover_unreachable_wait;
@@ -320,7 +311,7 @@ impl Shard {
     ) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let Some(pending) = session.pending.take() else { return };
-        let has_ended = session.moving.kept().is_some_and(|it| std::mem::take(&mut it.has_ended));
+        let has_ended = session.moving.accept_client();
         if !session_present {
             // The client forgets what it had; so do we, but for what comes with open fragments.
             session.doubt_entry();
@@ -386,17 +377,17 @@ impl Shard {
     fn resume(&mut self, no: SessionNo, pending: PendingConnect, now: Now) {
         let deadline = now.mono + self.config.handover_unreachable_wait;
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        if session.moving.claiming.is_some() && session.moving.superseded.is_none() {
+        if session.moving.claiming().is_some() && session.moving.superseded().is_none() {
             // It is being claimed for an earlier connection of the client, which is gone now.
             session.pending = Some(Box::new(PendingConnect { deadline, ..pending }));
-            if let Some(log) = session.moving.claiming {
+            if let Some(log) = session.moving.claiming() {
                 self.ask_linked(no, log.node, now);
             }
             return self.arm(no);
         }
-        if let Some(winner) = session.moving.superseded {
+        if let Some(winner) = session.moving.superseded() {
             // It went elsewhere, and now its client is here: it is claimed back.
-            session.moving.change().claiming.get_or_insert(winner);
+            session.moving.claim_back(winner);
             session.pending = Some(Box::new(PendingConnect { deadline, ..pending }));
             return self.claim_again(no, winner, now);
         }

@@ -127,7 +127,7 @@ impl Shard {
         let left = self.is_left_to_others(no);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let owed = !session.outbound.is_empty();
-        if session.expiry_secs == Some(0) && session.moving.fragments.is_empty() {
+        if session.expiry_secs == Some(0) && !session.moving.is_importing() {
             let settled = Settled::Dropped(crate::ledger::DropReason::SessionEnded);
             return self.end_session(no, settled, now);
         }
@@ -232,7 +232,7 @@ impl Shard {
             }
             Ownership::Sealed(_) => self.sealed.remove(&(session.client.clone(), session.claim)),
         }
-        if let Some(token) = session.moving.routes_token {
+        if let Some(token) = session.moving.routes_token() {
             self.settling.remove(&token);
         }
         self.timers.cancel(session.armed, Timer::Session(no));
@@ -266,13 +266,12 @@ impl Shard {
         if due(put) {
             self.put_registry(no);
         }
-        if self.sessions.get(&no).is_some_and(|s| due(s.moving.reminder.map(|(at, _)| at))) {
+        if self.sessions.get(&no).is_some_and(|s| due(s.moving.reminder_due())) {
             self.remind(no, now);
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.delete_old_marks(now, &mut self.turn.batch);
-        if due(session.moving.seen.until) && session.moving.fragments.is_empty() {
-            session.moving.change().seen.clear();
+        if session.moving.expire_seen(now.mono) {
             self.turn.batch.delete_seen_of(no.0);
         }
         session.moving.tidy();

@@ -37,18 +37,16 @@ use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::handover::Cursor;
-use verge_model::{Claim, ClientKey, MessageId, Millis, Mutation, Now, UnixMillis};
-use verge_mqtt_proto::message::Message;
-use verge_mqtt_proto::session::{Hold, Inbound, OrderKey, OutboundLimits, StreamTag};
+use verge_model::{Claim, ClientKey, MessageId, Millis, Now, UnixMillis};
+use verge_mqtt_proto::session::{Inbound, OrderKey, OutboundLimits, StreamTag};
 use verge_mqtt_proto::topic::share::SHARE_PREFIX;
 use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::Batch;
-use verge_storage::key::LANE_IMPORTED;
-use verge_storage::record::{FragmentRecord, SessionRecord, SessionState};
+use verge_storage::record::{SessionRecord, SessionState};
 
 use crate::shard::api::{ConnId, SessionNo, ShardConfig};
 use crate::shard::connection::streams::session::SessionStreams;
-use crate::shard::handover::state::{Fragment, Moving};
+use crate::shard::handover::state::Moving;
 use crate::shard::offline::evict::Leave;
 use crate::shard::registry::update::Replica;
 use crate::shard::session::connect::PendingConnect;
@@ -242,11 +240,6 @@ impl Session {
                 SessionState::Sealed { to: sealed.to, sealed_at: sealed.at }
             }
         };
-        let fragment = |claim: &Claim, fragment: &Fragment| FragmentRecord {
-            claim: *claim,
-            headed: fragment.headed,
-        };
-        let logs = self.moving.listed().filter(|_| !Mutation::LogsNotStored.is_on());
         SessionRecord {
             client: self.client.clone(),
             claim: self.claim,
@@ -255,7 +248,7 @@ impl Session {
             will: self.will.as_deref().map(SessionWill::to_record),
             disconnected_at: self.disconnected_at.at(),
             state,
-            open_fragments: logs.map(|(claim, log)| fragment(claim, log)).collect(),
+            open_fragments: self.moving.records(),
             subscription_clock: self.encoded_entry(),
             confirmed_in: 0,
             written_in: (0, 0),
@@ -277,11 +270,11 @@ impl Session {
 
     /// From now on messages are remembered: a log that may hold copies of them is merged.
     pub(crate) fn remember_from(&mut self, now: Now) {
-        if self.moving.seen.until.is_none() {
+        if !self.moving.remembers() {
             let settled = self.settled.iter().flat_map(|all| all.iter()).map(|(_, id)| *id);
             let owed = self.outbound.after(OrderKey::default());
             let owed = owed.map(|(entry, _)| entry.name());
-            self.moving.change().seen.remember(settled.chain(owed), now.mono);
+            self.moving.remember(settled.chain(owed), now.mono);
         }
     }
 
@@ -312,7 +305,7 @@ impl Session {
 
     /// Writes anew what it has seen.
     pub(crate) fn put_all_seen(&self, wall: UnixMillis, batch: &mut Batch) {
-        if self.moving.seen.until.is_none() {
+        if !self.moving.remembers() {
             return;
         }
         let owed: FxHashSet<MessageId> =
@@ -355,11 +348,7 @@ impl Session {
 
     /// The earliest moment at which something about this session is due.
     pub(crate) fn next_deadline(&self) -> Option<Millis> {
-        let imports = self.moving.fragments.values().filter(|_| !self.is_sealed());
-        let imports = imports.flat_map(|fragment| {
-            let given_up = fragment.search.as_ref().and_then(|search| search.ends);
-            [fragment.import.poll_timeout(), given_up].into_iter().flatten()
-        });
+        let imports = self.moving.imports_due().filter(|_| !self.is_sealed());
         let sealed = match &self.ownership {
             Ownership::Open => None,
             Ownership::Sealed(sealed) => match **sealed {
@@ -370,64 +359,17 @@ impl Session {
             },
         };
         let pending = self.pending.as_ref().map(|pending| pending.deadline);
-        let seen = self.moving.seen.until.filter(|_| self.moving.fragments.is_empty());
-        let reminder = self.moving.reminder.map(|(at, _)| at);
         let put = self.entry.as_ref().and_then(|replica| replica.due());
         let fixed = [
             self.will_due.at(),
             self.expires_due.at(),
-            self.moving.hold_until,
-            self.moving.doubt.until,
-            self.moving.completed.poll_timeout(),
-            self.moving.silence_check.filter(|_| self.pending.is_some()),
+            self.moving.poll_timeout(self.pending.is_some()),
+            imports,
             sealed,
             pending,
-            seen,
-            reminder,
             put,
         ];
-        imports.chain(fixed.into_iter().flatten()).min()
-    }
-
-    /// Whether an older log, as it was sealed, is not complete here.
-    pub(crate) fn is_behind(&self) -> bool {
-        self.moving.fragments.values().any(|fragment| fragment.is_awaited())
-    }
-
-    /// Whether the owner of an older log that newer messages wait for has not answered at all.
-    pub(crate) fn is_unheard(&self) -> bool {
-        let mut fragments = self.moving.fragments.values();
-        fragments.any(|fragment| fragment.is_awaited() && fragment.import.is_asking())
-    }
-
-    /// Holds back what older logs come before, for as long as that is worth waiting for; true if
-    /// nothing is held.
-    pub(crate) fn hold(&mut self) -> bool {
-        let behind = self.is_behind();
-        let (ahead, from) = self.moving.straight.held();
-        let (held, from) = match self.moving.hold_until.filter(|_| !Mutation::NothingHeld.is_on()) {
-            Some(_) if behind && self.moving.pace.long => (Hold::Routine, 0),
-            Some(_) if behind && self.moving.merges() => (Hold::All, 0),
-            Some(_) if behind => (Hold::Own, 0),
-            Some(_) => (ahead, from),
-            None => (Hold::None, 0),
-        };
-        self.outbound.hold(held);
-        if from > 0 {
-            self.outbound.hold_from(from);
-        }
-        held == Hold::None
-    }
-
-    /// The place of an imported message in the order; `log` brought it, if it is part of a line.
-    pub(crate) fn import_order(&mut self, log: Option<Claim>, message: &Message) -> OrderKey {
-        let order = |seq| OrderKey { lane: LANE_IMPORTED, seq };
-        let is_free = |seq: &u64| !self.outbound.is_taken(order(*seq));
-        let free = |from| (from..=u64::MAX).find(is_free).unwrap_or(from);
-        order(match log {
-            Some(log) => self.moving.change().straight.import(log, message, free),
-            None => free(crate::shard::handover::reorder::place_of(message)),
-        })
+        fixed.into_iter().flatten().min()
     }
 }
 

@@ -30,7 +30,7 @@ impl Session {
     /// Puts the header, and what follows from it.
     pub(in crate::shard) fn put(&mut self, life: Life, batch: &mut Batch) {
         let mut record = self.record();
-        record.confirmed_in = if self.moving.unconfirmed { 0 } else { life.incarnation };
+        record.confirmed_in = if self.moving.is_unconfirmed() { 0 } else { life.incarnation };
         record.written_in = (life.incarnation, life.leaps);
         batch.put_session(self.no.0, &record);
         let timer = Moment::from(record.attention());

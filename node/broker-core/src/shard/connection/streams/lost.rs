@@ -44,7 +44,7 @@ impl Shard {
         session.outbound.stream_lost(tag);
         if self.turn.is_waiting() {
             // A packet id or a PUBREC may not be stored yet, and the client must not hear of it before.
-            session.moving.change().storing += 1;
+            session.moving.begin_storing();
             self.turn.when_durable(Effect::Resend(no));
         }
         for (filter, subscription) in detached {

@@ -68,13 +68,13 @@ fn who_comes_before_its_turn_has_all_in_order_and_once() {
     bed.turn_once();
     bed.send(publisher, publisher.publish(post("all", "second").q1(2)));
     bed.turn_once();
-    assert!(!bed.shards[0].wide.is_empty());
+    assert!(!bed.shards[0].fanout.is_empty());
     let numbers = [0, AWAY / 2, AWAY - 1];
     let subs = numbers.map(|number| bed.connect(&v5(name(number)).persistent()));
     bed.send(publisher, publisher.publish(post("all", "third").q1(3)));
     bed.paused = false;
     bed.settle();
-    assert!(bed.shards[0].wide.is_empty());
+    assert!(bed.shards[0].fanout.is_empty());
     for sub in subs {
         let lines = bed.got(sub);
         let texts: Vec<&str> = lines.iter().filter_map(|line| line.split('"').nth(1)).collect();

@@ -212,7 +212,7 @@ fn nor_does_a_log_that_speaks_before_the_homes_have() {
     let log = *mesh.registry[&key()].fragments.keys().next().unwrap();
     let client = comes(&mut mesh, 0, &kept().clean(), NEW);
     let now = mesh.nodes[0].clock();
-    mesh.nodes[0].shards[0].learn_fragment(&key(), log, log, now);
+    mesh.nodes[0].shards[0].learn_segment(&key(), log, log, now);
     mesh.at(0, |a| a.settle());
     mesh.answer_lookups();
     mesh.wait(60_000);

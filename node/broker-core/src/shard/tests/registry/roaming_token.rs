@@ -4,7 +4,7 @@ use verge_model::wire::TOKEN;
 use verge_model::{Claim, ClientKey};
 use verge_storage::StoreRows as _;
 
-use crate::shard::registry::roaming_token;
+use crate::shard::handover::roaming_token;
 use crate::shard::tests::client::{Client, v5};
 use crate::shard::tests::handover::moves::subscribed;
 use crate::shard::tests::mesh::Mesh;

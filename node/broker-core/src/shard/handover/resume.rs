@@ -9,8 +9,8 @@ use verge_model::{Claim, ClientKey, Now};
 
 use crate::shard::api::{Answered, SessionNo};
 use crate::shard::handover::doubt::Resume;
+use crate::shard::handover::unreachable::prefers_waiting;
 use crate::shard::registry::lookup::Lookup;
-use crate::shard::registry::unreachable::prefers_waiting;
 use crate::shard::{Shard, Timer};
 
 /// How soon replicas that did not answer are asked again.
@@ -32,7 +32,12 @@ impl Shard {
     }
 
     /// Asks again unless `after`, the question that was to be repeated, is outdated.
-    pub(super) fn ask_about_resume(&mut self, client: ClientKey, after: Option<u64>, now: Now) {
+    pub(in crate::shard) fn ask_about_resume(
+        &mut self,
+        client: ClientKey,
+        after: Option<u64>,
+        now: Now,
+    ) {
         let (ticket, is_crowded) = (self.number(), self.has_clean_lookups_max());
         let is_due = |resume: &&mut Resume| after.is_none() || resume.ticket == after;
         let Some(resume) = self.resume_of(&client).filter(is_due) else { return };
@@ -43,7 +48,7 @@ impl Shard {
         }
         match is_crowded {
             true => self.ask_about_resume_later(client, ticket, now),
-            false => self.ask_homes(ticket, Lookup::Verify(client), now),
+            false => self.ask_registry(ticket, Lookup::Verify(client), now),
         }
     }
 
@@ -58,7 +63,7 @@ impl Shard {
     }
 
     /// The replicas have answered, or will not.
-    pub(super) fn resume_answered(
+    pub(in crate::shard) fn resume_answered(
         &mut self,
         (client, ticket): (ClientKey, u64),
         entry: Option<&RegistryEntry>,
@@ -83,7 +88,7 @@ impl Shard {
         let epoch = resume.epoch;
         let Some(no) = self.open_of(&client) else { return };
         if let Some(entry) = entry {
-            self.learn_rivals(no, entry, epoch, now);
+            self.learn_conflicts(no, entry, epoch, now);
         }
         let is_heard = match answered {
             Answered::All => true,
@@ -93,9 +98,9 @@ impl Shard {
         };
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let Some(moves) = session.moving.kept() else { return };
-        if moves.superseded.is_none() && is_heard {
+        if moves.superseded().is_none() && is_heard {
             moves.doubt.resume = None;
-        } else if moves.superseded.is_none() && session.conn.is_some() {
+        } else if moves.superseded().is_none() && session.conn.is_some() {
             self.ask_about_resume_later(client, again, now);
         }
         self.review_doubt(no, now);
@@ -105,7 +110,7 @@ impl Shard {
     }
 
     /// Takes note of other nodes that have claimed the session since it had `epoch` here.
-    fn learn_rivals(&mut self, no: SessionNo, entry: &RegistryEntry, epoch: u64, now: Now) {
+    fn learn_conflicts(&mut self, no: SessionNo, entry: &RegistryEntry, epoch: u64, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
         let (client, claim, owner) = (session.client.clone(), session.claim, entry.owner_claim());
         if owner > claim && !entry.is_ended() {
@@ -118,7 +123,7 @@ impl Shard {
         let rivals =
             entry.open_fragments().filter(|log| log.epoch >= epoch && log.node != claim.node);
         for log in rivals.filter(|log| !is_over(log)).collect::<Vec<_>>() {
-            self.learn_fragment(&client, log, claim, now);
+            self.learn_segment(&client, log, claim, now);
         }
     }
 }

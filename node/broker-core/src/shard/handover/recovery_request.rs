@@ -26,9 +26,10 @@ use verge_mesh_proto::SubscriptionEntry;
 use verge_mesh_proto::handover::{Body, HandoverFrame, TakenLog};
 use verge_model::{Claim, ClientKey, Millis, NodeKey, Now};
 
+use super::machine::{MoveEvent, SegmentEvent};
+use super::segment::Segment;
 use crate::shard::Shard;
 use crate::shard::api::{SessionNo, Side};
-use crate::shard::handover::state::Fragment;
 
 /// From which question to the old owner on others are asked: it has had 200 ms.
 const ASKED_FIRST: u32 = 2;
@@ -56,7 +57,7 @@ pub(crate) struct Search {
     /// If there are any, only these are asked: they were linked when all others had been asked often enough.
     only: BTreeSet<NodeKey>,
     /// Who has the second copy.
-    buddy: Option<NodeKey>,
+    backup: Option<NodeKey>,
     /// Whether that has come to be a log of its own.
     is_given: bool,
     /// How far the log's node had taken others' logs, as its buddy knows.
@@ -69,7 +70,7 @@ impl Search {
     /// Whether the second copy stands for the node's log, so that nothing waits for that. A header from the node
     /// itself leaves out of what is over all that is in flight there: then only a copy that has come will do.
     pub(crate) fn is_found(&self, has_answered: bool) -> bool {
-        self.is_given || self.buddy.is_some() && !has_answered
+        self.is_given || self.backup.is_some() && !has_answered
     }
 }
 
@@ -80,13 +81,13 @@ impl Shard {
             return;
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let Some(state) = session.moving.fragment_mut(fragment) else { return };
+        let Some(segment) = session.moving.segment_mut(fragment) else { return };
         let is_unlinked = fragment.node != self.config.node && !self.peers.contains(&fragment.node);
         let is_silent = is_unlinked || self.shared.silences.since(fragment.node).is_some();
-        if state.import.unanswered() + u32::from(is_silent) < ASKED_FIRST {
+        if segment.import.unanswered() + u32::from(is_silent) < ASKED_FIRST {
             return;
         }
-        let search = state.search.get_or_insert_default();
+        let search = segment.search.get_or_insert_default();
         if search.rounds < ROUNDS_MAX {
             search.rounds += 1;
             match Vec::from_iter(search.only.iter().copied()) {
@@ -105,13 +106,13 @@ impl Shard {
 
     fn ask_for_copies(&mut self, no: SessionNo, fragment: Claim, nodes: &[NodeKey]) {
         let Some(session) = self.sessions.get(&no) else { return };
-        let Some(state) = session.moving.fragments.get(&fragment) else { return };
-        let Some(search) = &state.search else { return };
+        let Some(segment) = session.moving.segments.get(&fragment) else { return };
+        let Some(search) = &segment.search else { return };
         // No route leads to what was gathered: messages that wait for its node are for others.
-        let entry = session.entry.as_ref().filter(|_| !state.gathered);
+        let entry = session.entry.as_ref().filter(|_| !segment.is_recovered);
         let wants = entry.map(|entry| entry.subscriptions().into_values());
         let wants: Vec<SubscriptionEntry> = wants.into_iter().flatten().collect();
-        let known = search.buddy.is_some() || search.rounds >= ROUND_WITHOUT_BUDDY;
+        let known = search.backup.is_some() || search.rounds >= ROUND_WITHOUT_BUDDY;
         let taken_of = |node: NodeKey| {
             let taken = search.taken.iter().filter(|taken| taken.origin == node);
             known.then(|| taken.cloned().collect())
@@ -141,8 +142,8 @@ impl Shard {
         };
         let Some(moves) = session.moving.kept() else { return };
         let mut silent = Vec::new();
-        for (fragment, state) in moves.fragments.iter_mut().filter(|(log, _)| log.node != peer) {
-            if let Some(search) = &mut state.search {
+        for (fragment, segment) in moves.segments.iter_mut().filter(|(log, _)| log.node != peer) {
+            if let Some(search) = &mut segment.search {
                 if search.rounds == ROUNDS_MAX {
                     search.only = BTreeSet::from([peer]);
                 } else if !search.only.is_empty() {
@@ -168,10 +169,10 @@ impl Shard {
     ) {
         let Some(no) = self.open_of(client) else { return };
         let Some(session) = self.sessions.get_mut(&no).filter(|s| s.claim == claim) else { return };
-        let Some(state) = session.moving.fragment_mut(fragment) else { return };
-        let Some(search) = &mut state.search else { return };
+        let Some(segment) = session.moving.segment_mut(fragment) else { return };
+        let Some(search) = &mut segment.search else { return };
         search.taken = taken;
-        if search.buddy.replace(from).is_none() {
+        if search.backup.replace(from).is_none() {
             (search.rounds, search.only) = (1, BTreeSet::new());
             self.ask_all(no, fragment);
         }
@@ -186,33 +187,35 @@ impl Shard {
     ) {
         let Some(no) = self.open_of(client) else { return };
         let Some(session) = self.sessions.get_mut(&no).filter(|s| s.claim == claim) else { return };
-        if session.moving.fragments.contains_key(&gathered) {
+        if session.moving.segments.contains_key(&gathered) {
             return;
         }
-        let silent = session.moving.fragments.iter().find_map(|(fragment, state)| {
-            let search = state.search.as_ref().filter(|_| fragment.epoch == gathered.epoch)?;
-            Some((*fragment, search.buddy == Some(gathered.node), state.headed))
+        let silent = session.moving.segments.iter().find_map(|(fragment, segment)| {
+            let search = segment.search.as_ref().filter(|_| fragment.epoch == gathered.epoch)?;
+            Some((*fragment, search.backup == Some(gathered.node), !segment.state.awaits_header()))
         });
         let Some((silent, is_copy, has_answered)) = silent else { return };
         let moves = session.moving.change();
         // Only the copy says what the session is; whoever has messages that waited knows nothing of it.
-        let decides = is_copy && moves.claiming == Some(silent) && !has_answered;
-        let mut found = Fragment::to_pull(decides, now);
-        found.gathered = true;
+        let decides = is_copy && moves.claiming() == Some(silent) && !has_answered;
+        let mut found = Segment::to_pull(decides, now);
+        found.is_recovered = true;
         found.import.begin(now.mono);
         // The Takeover that this answers was the question for copies.
         found.import.handle_timeout(now.mono);
-        moves.fragments.insert(gathered, found);
-        if let Some(state) = moves.fragments.get_mut(&silent).filter(|_| is_copy) {
-            state.search.get_or_insert_default().is_given = true;
+        moves.segments.insert(gathered, found);
+        if let Some(segment) = moves.segments.get_mut(&silent).filter(|_| is_copy) {
+            segment.search.get_or_insert_default().is_given = true;
             // Under `strict` a node sends nothing at QoS 2 that its copy does not show.
-            state.is_heard |= self.shared.copies.is_strict();
+            if self.shared.copies.is_strict() {
+                segment.state.apply(SegmentEvent::HistoryKnown);
+            }
         }
         if decides {
-            moves.claiming = Some(gathered);
+            moves.state.apply(MoveEvent::Redirect(gathered));
             moves.doubt.await_ids(silent);
-            if let Some(state) = moves.fragments.get_mut(&silent) {
-                state.headed = true;
+            if let Some(segment) = moves.segments.get_mut(&silent) {
+                segment.state.apply(SegmentEvent::Skip);
             }
             if !self.shared.copies.is_strict() {
                 // What the old owner did last may not have reached its buddy.
@@ -247,8 +250,8 @@ impl Shard {
             return false;
         }
         let Some(session) = self.sessions.get_mut(&no) else { return false };
-        let Some(state) = session.moving.fragment_mut(fragment) else { return false };
-        let search = state.search.get_or_insert_default();
+        let Some(segment) = session.moving.segment_mut(fragment) else { return false };
+        let search = segment.search.get_or_insert_default();
         match search.ends {
             Some(ends) => ends > now.mono,
             // All was asked for before.

@@ -7,9 +7,9 @@ pub use verge_broker_types::options::Unreachable;
 use verge_model::{Claim, ClientKey, NodeKey, Now};
 use verge_mqtt_proto::ReasonCode;
 
+use super::machine::{MoveEvent, Registry, SegmentEvent};
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, SessionNo, ShardConfig};
-use crate::shard::handover::state::Homes;
 use crate::shard::session::Session;
 use crate::shard::subscribe::nearby;
 use crate::shared::NodeShared;
@@ -33,7 +33,10 @@ impl Shard {
     pub(in crate::shard) fn count_silence(&mut self, client: &ClientKey, now: Now) {
         let Some(no) = self.open_of(client) else { return };
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let owner = session.moving.claiming.filter(|_| session.moving.homes == Homes::Heard);
+        let owner = session
+            .moving
+            .claiming()
+            .filter(|_| session.moving.state.registry() == Registry::Answered);
         let owner = owner.filter(|claim| !self.shared.places.is_abroad(claim.node));
         let (Some(owner), Some(pending)) = (owner, &mut session.pending) else { return };
         let moves = session.moving.change();
@@ -53,7 +56,7 @@ impl Shard {
         self.arm(no);
     }
 
-    /// Whether a node is silent, so that newer messages do not wait for its log.
+    /// Whether a node is silent, so that newer messages do not wait for its segment.
     pub(in crate::shard) fn is_absent(&self, node: NodeKey) -> bool {
         let waits = self.shared.copies.are_made() || prefers_waiting(&self.config);
         let is_silent = self.shared.silences.since(node).is_some();
@@ -62,7 +65,8 @@ impl Shard {
 
     /// The CONNECT that waits for a session has done so for long enough.
     pub(in crate::shard) fn owner_unreachable(&mut self, no: SessionNo, conn: ConnId, now: Now) {
-        let has_ended = self.sessions.get(&no).is_some_and(|session| session.moving.has_ended);
+        let has_ended =
+            self.sessions.get(&no).is_some_and(|session| session.moving.state.has_ended());
         match self.config.terms.unreachable {
             _ if has_ended => self.serve_without_owner(no, false, now),
             Unreachable::Wait => self.serve_without_owner(no, true, now),
@@ -72,22 +76,22 @@ impl Shard {
         }
     }
 
-    pub(super) fn refuse_unreachable(&mut self, conn: ConnId, now: Now) {
+    pub(in crate::shard) fn refuse_unreachable(&mut self, conn: ConnId, now: Now) {
         let reason = ReasonCode::ServerUnavailable;
         self.shared.counters.connect_refused(reason.name());
         self.disconnect_saying(conn, reason, "the nodes that know this session do not answer", now);
     }
 
     /// A node that reaches no other home, or not every region, has begun a session for a client that may have one elsewhere.
-    pub(super) fn note_begun_unasked(&mut self, client: &ClientKey) {
+    pub(in crate::shard) fn note_begun_unasked(&mut self, client: &ClientKey) {
         let session = self.open_of(client).and_then(|no| self.sessions.get_mut(&no));
         if let Some(session) = session.filter(|it| it.conn.is_some() && it.is_durable()) {
-            session.moving.change().without_owner = true;
+            session.moving.change().state.apply(MoveEvent::ServedWithoutRegistry);
             self.shared.counters.handover_unreachable(1);
         }
     }
 
-    /// Nobody who has the session answers: it is served from what its homes know, and the log is
+    /// Nobody who has the session answers: it is served from what its registry replicas know, and the segment is
     /// imported when its node is back. Without `present` its client is told to begin anew.
     pub(in crate::shard) fn serve_without_owner(&mut self, no: SessionNo, present: bool, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
@@ -98,18 +102,21 @@ impl Shard {
             entry.may_be_stale = true;
         }
         let moves = session.moving.change();
-        (moves.homes, moves.without_owner) = (Homes::Heard, true);
+        let (claiming, was_deferred) = (moves.claiming(), moves.state.is_deferred());
+        moves.state.apply(MoveEvent::ServedWithoutSource);
         let is_known = moves.unproven.take().is_none_or(|unproven| unproven.instead.is_some());
-        let is_known = is_known && !moves.has_ended;
-        let claiming = moves.claiming.take();
-        let silent = claiming.filter(|log| moves.fragments.get(log).is_some_and(|it| !it.headed));
+        let is_known = is_known && !moves.state.has_ended();
+        let silent = claiming
+            .filter(|log| moves.segments.get(log).is_some_and(|it| it.state.awaits_header()));
         if let Some(log) = silent {
-            moves.fragments.entry(log).and_modify(|state| state.headed = true);
+            moves.segments.entry(log).and_modify(|segment| segment.state.apply(SegmentEvent::Skip));
             // A copy that has not come stands for a node whose ids are awaited already.
             moves.doubt.await_ids(log);
             self.journal.unreachable(session, log);
         }
-        if silent.is_some_and(|log| may_have_released(session, log, &self.shared, now)) {
+        if silent
+            .is_some_and(|log| may_have_released(session, log, was_deferred, &self.shared, now))
+        {
             session.set_received_aside(&mut self.turn.batch);
         }
         let has_come = silent.is_some() && session.subscriptions.keys().next().is_none();
@@ -138,12 +145,18 @@ pub(super) fn prefers_waiting(config: &ShardConfig) -> bool {
 ///
 /// An owner that follows this one holds a PUBREL until it has heard from here, for `handover.doubt_max`.
 /// Version 0.1.0, which tells no clock either, does not.
-fn may_have_released(session: &Session, log: Claim, shared: &NodeShared, now: Now) -> bool {
+fn may_have_released(
+    session: &Session,
+    log: Claim,
+    was_deferred: bool,
+    shared: &NodeShared,
+    now: Now,
+) -> bool {
     let logs = session.entry.iter().flat_map(|entry| entry.fragments.keys());
     let left = logs.filter(|it| it.node == shared.node && **it < session.claim).max();
     let away = session.disconnected_at.at().map(|since| now.wall.since(since));
     // Ids from an owner that never served the client are as it got them.
-    let Some(left) = left else { return !session.moving.passed_on };
+    let Some(left) = left else { return !was_deferred };
     left.epoch >= log.epoch
         || away.is_none_or(|away| away >= shared.doubt.limit)
         || shared.clock_offset(log.node).is_none()

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use verge_mesh_proto::handover::{Import, ImportConfig};
 use verge_model::{Claim, ClientKey, Millis, Mutation, Now};
 
+use super::machine::{MoveEvent, SegmentEvent};
+use super::segment::Segment;
 use crate::ledger::Settled;
 use crate::shard::api::{ConnId, SessionNo};
-use crate::shard::handover::state::{Fragment, Homes};
 use crate::shard::offline::preload::Said;
 use crate::shard::session::Ownership;
 use crate::shard::session::connect::PendingConnect;
@@ -52,10 +52,10 @@ impl Shard {
     }
 
     /// The session was let be for long enough.
-    pub(in crate::shard) fn rival_timeout(&mut self, id: ConnId, now: Now) {
+    pub(in crate::shard) fn conflict_timeout(&mut self, id: ConnId, now: Now) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
-        let Some(state) = &mut conn.auth else { return };
-        let (pending, is_over) = state.take_waiting();
+        let Some(segment) = &mut conn.auth else { return };
+        let (pending, is_over) = segment.take_waiting();
         if is_over {
             conn.auth = None;
         }
@@ -73,7 +73,7 @@ impl Shard {
         }
     }
 
-    /// The claim of this node that follows another. It also follows all that logs were given for here: what was
+    /// The claim of this node that follows another. It also follows all that segments were given for here: what was
     /// gathered is named as a claim of this node, of an epoch that this node may not have heard of otherwise.
     pub(in crate::shard) fn claim_after(&self, client: &ClientKey, other: Claim) -> Claim {
         let (sealed, ended) = (self.sealed_of(client), self.ended.claim_of(client));
@@ -81,11 +81,11 @@ impl Shard {
         known.into_iter().flatten().fold(other, Claim::max).superseded_by(self.config.node)
     }
 
-    /// Claims a session anew, and asks for the log of `told` too.
-    pub(super) fn claim_beyond(&mut self, no: SessionNo, told: Claim, now: Now) {
+    /// Claims a session anew, and asks for the segment of `told` too.
+    pub(in crate::shard) fn claim_beyond(&mut self, no: SessionNo, told: Claim, now: Now) {
         let wait = now.mono + self.config.handover_unreachable_wait;
         self.recall(no, now);
-        let is_routed = self.mark_rivalled(no, now);
+        let is_routed = self.mark_conflicting(no, now);
         let Some(session) = self.sessions.get(&no) else { return };
         // Its entry may name a later owner, of whom no home would tell it then.
         let named = session.entry.as_ref().map(|entry| entry.owner_claim());
@@ -95,22 +95,19 @@ impl Shard {
         let older = std::mem::replace(&mut session.claim, claim);
         session.outbound.set_ids(claim.epoch, 0);
         let moves = session.moving.change();
-        (moves.superseded, moves.reminder, moves.passed_on) = (None, None, false);
-        moves.has_ended = false;
-        if moves.homes != Homes::Heard {
-            moves.homes = Homes::Asked;
-        }
+        moves.reminder = None;
         if let Some(unproven) = &mut moves.unproven {
-            // It was said of another log than the one that decides from now on.
+            // It was said of another segment than the one that decides from now on.
             unproven.refusal = None;
         }
-        let claiming = moves.claiming.is_some();
-        let awaited = moves.claiming.filter(|log| *log < older && *log != told);
+        let claiming = moves.claiming().is_some();
+        let awaited = moves.claiming().filter(|log| *log < older && *log != told);
+        moves.state.apply(MoveEvent::Reclaim(by));
         moves.doubt.ids_from_before.extend(awaited.into_iter().chain(moves.doubt.ids_from));
-        moves.fragments.entry(by).or_insert_with(|| Fragment::to_pull(claiming, now));
-        moves.fragments.entry(told).or_insert_with(|| Fragment::to_pull(false, now));
-        if let Some(state) = moves.fragments.get_mut(&by) {
-            state.is_rival |= is_routed;
+        moves.segments.entry(by).or_insert_with(|| Segment::to_pull(claiming, now));
+        moves.segments.entry(told).or_insert_with(|| Segment::to_pull(false, now));
+        if let Some(segment) = moves.segments.get_mut(&by).filter(|_| is_routed) {
+            segment.state.apply(SegmentEvent::Conflicts);
         }
         // Its ids are exact only if none was released here unchecked.
         let is_checked = moves.doubt.resume.take().is_some_and(|resume| resume.ticket.is_some());
@@ -118,20 +115,16 @@ impl Shard {
             moves.doubt.ids_from = Some(by);
         }
         // Who was asked under the old claim is asked under the new one.
-        for (fragment, state) in &mut moves.fragments {
-            state.import = Import::new(ImportConfig::default(), now.mono);
-            (state.search, state.received) = (None, None);
-            if claiming {
-                state.headed = *fragment != by;
-            }
+        for (claim, segment) in moves.segments.iter_mut().filter(|_| claiming) {
+            segment.state.apply(SegmentEvent::awaiting(*claim == by));
         }
+        session.moving.restart_imports(now);
         session.remember_from(now);
         let client = session.client.clone();
         self.forget_copied(&client, older);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         if claiming {
-            let moves = session.moving.change();
-            (moves.claiming, moves.hold_until) = (Some(by), Some(wait));
+            session.moving.change().hold_until = Some(wait);
         }
         if let Some(pending) = &mut session.pending {
             pending.deadline = wait;
@@ -145,7 +138,7 @@ impl Shard {
         self.count_silence(&client, now);
     }
 
-    /// The homes know a greater claim on a session than the one this node wrote under.
+    /// The registry replicas know a greater claim on a session than the one this node wrote under.
     pub(in crate::shard) fn superseded(
         &mut self,
         client: &ClientKey,
@@ -194,11 +187,11 @@ impl Shard {
         if Mutation::LogOfLoserDropped.is_on() {
             return self.end_session(no, Settled::Discarded, now);
         }
-        // The winner may not know that there is a log here.
+        // The winner may not know that there is a segment here.
         let Some(session) = self.sessions.get_mut(&no) else { return };
         // The winner may have sent the client what waits here.
         if session.conn.is_some() {
-            if session.moving.superseded.is_none()
+            if session.moving.superseded().is_none()
                 && self.shared.silences.since(winner.node).is_none()
             {
                 session.doubt_briefly(now.mono + self.config.handover_hold);
@@ -206,13 +199,13 @@ impl Shard {
             session.doubt_all(now);
             nearby::note_gap(no, &self.shared, &mut self.timers, now);
         }
-        session.moving.change().superseded = session.moving.superseded.max(Some(winner));
+        session.moving.supersede(winner);
         self.remind(no, now);
     }
 
     /// The client of a session that nobody keeps has begun another at another node: its connection ends
     /// as if the other were here, and the session with it [MQTT-3.1.4-3]. Of a session that is kept its
-    /// homes say who has it.
+    /// registry replicas say who has it.
     pub(in crate::shard) fn taken_over(&mut self, client: &ClientKey, ended: SessionNo, now: Now) {
         let open = self.open_of(client).filter(|no| *no == ended);
         let nobody_keeps =

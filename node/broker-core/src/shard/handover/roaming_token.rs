@@ -17,18 +17,18 @@ use verge_mesh_proto::RegistryEntry;
 use verge_mesh_proto::handover::Refusal;
 use verge_model::{Claim, ClientKey, NodeKey, Now};
 
+use super::machine::{MoveEvent, Registry};
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
-use crate::shard::handover::state::Homes;
 use crate::shard::session::Session;
 use crate::shard::subscribe::nearby;
 
 /// Of a claim that rests on a client's word alone.
 #[derive(Debug, Default)]
 pub(crate) struct Unproven {
-    /// What the node that was named said before the homes were heard.
+    /// What the node that was named said before the registry replicas were heard.
     pub(super) refusal: Option<Refusal>,
-    /// The earlier owner that the homes know.
+    /// The earlier owner that the registry replicas know.
     pub(super) instead: Option<Claim>,
 }
 
@@ -40,7 +40,7 @@ pub(in crate::shard) fn write(client: &ClientKey, claim: Claim) -> String {
 /// The claim that a token names; `None` if it is none, or another client's.
 pub(in crate::shard) fn parse(client: &ClientKey, token: &str) -> Option<Claim> {
     let mut parts = token.split('.');
-    // Far below the epochs that homes do not believe.
+    // Far below the epochs that registry replicas do not believe.
     let epoch = u32::from_str_radix(parts.next()?, 16).ok().filter(|epoch| *epoch > 0)?;
     let node = NodeKey(u64::from_str_radix(parts.next()?, 16).ok()?);
     let claim = Claim { epoch: epoch.into(), node };
@@ -48,8 +48,8 @@ pub(in crate::shard) fn parse(client: &ClientKey, token: &str) -> Option<Claim> 
 }
 
 impl Shard {
-    /// Claims a session, whose homes are being asked, from the owner that its client names.
-    pub(super) fn claim_by_token(&mut self, ticket: u64, owner: Claim, now: Now) {
+    /// Claims a session, whose registry replicas are being asked, from the owner that its client names.
+    pub(in crate::shard) fn claim_by_token(&mut self, ticket: u64, owner: Claim, now: Now) {
         if self.is_peer(owner.node)
             && let Some(no) =
                 self.owner_known(ticket, Box::new(RegistryEntry::new(owner, false)), now)
@@ -70,7 +70,7 @@ impl Shard {
         if self.shared.silences.since(named.node).is_some()
             && let Some(session) = self.sessions.get_mut(&no)
         {
-            session.moving.change().without_owner = true;
+            session.moving.change().state.apply(MoveEvent::ServedWithoutRegistry);
             nearby::note_gap(no, &self.shared, &mut self.timers, now);
             self.shared.counters.handover_unreachable(1);
         }
@@ -81,13 +81,13 @@ impl Shard {
         self.peers.contains(&node) || self.shared.silences.since(node).is_some()
     }
 
-    /// Whether neither the named node nor the homes have confirmed a client's token yet.
+    /// Whether neither the named node nor the registry replicas have confirmed a client's token yet.
     pub(in crate::shard) fn rests_on_token(&self, client: &ClientKey) -> bool {
         let session = self.open_of(client).and_then(|no| self.sessions.get(&no));
         session.is_some_and(|session| session.moving.rests_on_token())
     }
 
-    /// What the refusal of a log means if nobody but a client has said that there is one; `None`: nothing for
+    /// What the refusal of a segment means if nobody but a client has said that there is one; `None`: nothing for
     /// its import, or not yet.
     pub(in crate::shard) fn refusal_of_unproven(
         &mut self,
@@ -98,10 +98,12 @@ impl Shard {
     ) -> Option<Refusal> {
         let no = self.open_of(client)?;
         let moves = self.sessions.get_mut(&no).filter(|it| it.claim == claim)?.moving.kept()?;
-        let Some(unproven) = moves.unproven.as_mut().filter(|_| moves.claiming == Some(log)) else {
+        let Some(unproven) =
+            moves.unproven.as_mut().filter(|_| moves.state.claiming() == Some(log))
+        else {
             return Some(refusal);
         };
-        if moves.homes != Homes::Heard {
+        if moves.state.registry() != Registry::Answered {
             unproven.refusal = Some(refusal);
             return None;
         }
@@ -117,11 +119,13 @@ impl Shard {
         }
     }
 
-    /// The homes know this owner of a session that was claimed by a token, and no later one elsewhere.
+    /// The registry replicas know this owner of a session that was claimed by a token, and no later one elsewhere.
     pub(super) fn check_token(&mut self, no: SessionNo, owner: Option<Claim>, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let Some(moves) = session.moving.kept() else { return };
-        let (Some(unproven), Some(named)) = (moves.unproven.take(), moves.claiming) else { return };
+        let (Some(unproven), Some(named)) = (moves.unproven.take(), moves.claiming()) else {
+            return;
+        };
         match owner {
             // It was at this very node since, and is no more.
             Some(owner) if owner > named => return self.claim_beyond(no, owner, now),
