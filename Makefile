@@ -171,7 +171,7 @@ test-scripts:
 test-install: deps ## `cargo install --git` of the last commit, then the demo in an empty folder. A build of its own.
 	CARGO="$(CARGO)" tests/deploy/install-git.sh $(abspath $(TARGET))
 
-conformance: test-programs ## What the standard says, whole, over each transport; then other people's judges (docs/conformance.md).
+conformance: test-programs ## What the standard says, whole, over each transport; then other people's judges (docs/reference/conformance.md).
 	VERGE_CONFORMANCE=whole $(CARGO) test $(CHECKED) --test conformance -- --nocapture
 	python3 tests/conformance/judges/judge.py $(abspath $(BIN)/verge) $(abspath $(TARGET)/judges)
 
@@ -218,11 +218,11 @@ storms: build test-deps ## 24 nodes in networks of their own to which things hap
 
 .PHONY: mutations mesh-scale
 # Cores only, built once with every deliberate bug in it, beside the other builds.
-mutations: ## Break each rule of the mesh in turn, and see that the simulation notices (docs/testing.md).
+mutations: ## Break each rule of the mesh in turn, and see that the simulation notices (docs/internals/testing.md).
 	RUSTFLAGS="--cfg mutation" CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_TARGET_DIR=$(abspath $(TARGET))/mutations \
 		$(CARGO) test -p verge-simulation mutations -- --nocapture
 
-mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual time, then 200 real nodes (6 GB), and two with a million sessions that heal: the tables of docs/performance.md.
+mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual time, then 200 real nodes (6 GB), and two with a million sessions that heal: the tables of docs/reference/performance.md.
 	$(CARGO) run --release -p verge-mesh-proto --example many
 	VERGE_REGION_NODES=$${VERGE_REGION_NODES:-200} $(TEST) --test processes mesh::region:: -- --include-ignored --nocapture
 	tests/interop/fleet_time.py $(BIN) 100
@@ -234,7 +234,7 @@ bench: build ## The same work against Verge, a null broker, Mosquitto, NATS and 
 	@deploy/unpack-servers.sh $(TARGET) mosquitto nats-server
 	$(BIN)/verge bench --peers $(PEERS) --page $(TARGET)/benchmarks.md --svg $(TARGET)/benchmarks.svg --json $(TARGET)/benchmarks.json $(BENCH_ARGS)
 
-bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the node's memory, and the latency of others (docs/performance.md).
+bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the node's memory, and the latency of others (docs/reference/performance.md).
 	$(TEST) --test processes abuse:: -- --include-ignored --nocapture --test-threads 1
 	VERGE_ABUSE_ELSEWHERE=1 $(TEST) --test processes abuse::security_thousands -- --include-ignored --nocapture
 	VERGE_ABUSE_APART=1 $(TEST) --test processes abuse:: -- --include-ignored --nocapture --test-threads 1

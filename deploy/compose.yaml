@@ -1,4 +1,4 @@
-# A regional node, two roadside units and the cloud tier on one machine (docs/install.md).
+# A regional node, two roadside units and the cloud tier on one machine (docs/operate/install.md).
 #
 #   make image
 #   deploy/compose/setup.sh

@@ -42,7 +42,7 @@ class Chart(Site):
         version = self.call("verge", "--version").stdout.split()[1]
         self.assertIn(f'appVersion: "{version}"', (CHART / "Chart.yaml").read_text())
         pushed = f"push registry.example.com/verge:{version}\n"
-        self.assertIn(pushed, (ROOT / "docs/deploy.md").read_text())
+        self.assertIn(pushed, (ROOT / "docs/operate/deploy.md").read_text())
 
     def test_a_pod_is_ready_only_with_a_link(self):
         objects = self.call("helm", "template", CHART, IMAGE).stdout
@@ -195,8 +195,8 @@ class Cluster(Site):
         self.kubectl("create", "secret", "generic", name, *(f"--from-file={it}" for it in files))
 
     def follow_the_manual(self, heading="Install", changes=None):
-        """Runs the commands that docs/deploy.md gives under a heading. They may wait for pods."""
-        manual = (ROOT / "docs/deploy.md").read_text()
+        """Runs the commands under a heading of docs/operate/deploy.md. They may wait for pods."""
+        manual = (ROOT / "docs/operate/deploy.md").read_text()
         script = re.search(rf"### {heading}\n.*?```sh\n(.*?)```", manual, re.DOTALL)[1]
         script = replaced(script.replace("kubectl create namespace verge\n", ""), changes or {})
         with ThreadPoolExecutor() as pool:

@@ -58,9 +58,9 @@ for name in verge verge-cloud; do
     inside systemd-analyze security --offline=yes --threshold=20 "/lib/systemd/system/$name.service" | tail -n 1
 done
 
-step "back up and restore, as docs/operations.md does"
+step "back up and restore, as docs/operate/nodes.md does"
 inside verge pub -t saved -m before -q 1 -r
-script "$(commands_of operations.md 'Back up and restore' | grep -v s3://)" >/dev/null
+script "$(commands_of operate/nodes.md 'Back up and restore' | grep -v s3://)" >/dev/null
 same "$(inside verge sub -t saved -C 1 -W 30)" before
 
 step "reload applies a change, and fails on an invalid file"
@@ -148,9 +148,9 @@ same "$(inside ls /var/lib/verge-cloud) $(inside ls /var/backups/verge)" "lake m
 same "$(inside ls /etc/verge | xargs)" "mesh-ca.pem mesh-crl.pem mesh.key mesh.pem"
 same "$(inside find /etc/systemd -name 'verge*')" ""
 
-step "the archives, as docs/install.md installs them"
+step "the archives, as docs/operate/install.md installs them"
 script 'rm -r /etc/verge /var/backups/verge; userdel verge'
-script "cd /packages/new; $(commands_of install.md Archives)" >/dev/null 2>"$work/errors" || fail "$(cat "$work/errors")"
+script "cd /packages/new; $(commands_of operate/install.md Archives)" >/dev/null 2>"$work/errors" || fail "$(cat "$work/errors")"
 same "$(inside readlink "/proc/$(property verge MainPID)/exe")" /usr/local/bin/verge
 ctl clients >/dev/null
 inside systemctl reload verge

@@ -1,4 +1,4 @@
-"""Sail in cluster mode and DuckDB read a live table, with the code of docs/analytics.md."""
+"""Sail in cluster mode and DuckDB read a live table, with the code of docs/develop/analytics.md."""
 
 import contextlib
 import json
@@ -15,7 +15,7 @@ import duckdb_extension_delta
 from harness import DEADLINE_SECONDS, Site, free_port, is_listening
 from pyspark.sql import SparkSession
 
-MANUAL = Path(__file__).resolve().parents[2] / "docs/analytics.md"
+MANUAL = Path(__file__).resolve().parents[2] / "docs/develop/analytics.md"
 MANUAL_PORT = "50051"
 
 CARS = 5

@@ -53,7 +53,7 @@ class KafkaSecurity(Site):
         self.cluster.set_permissions(self.permissions)
 
     def prepare_sink(self, create_progress=True):
-        """Creates the topics, grants exactly what docs/sinks.md lists, and publishes rows."""
+        """Creates the topics, grants just what docs/develop/sinks.md lists, and publishes rows."""
         self.cluster.create_topic(self.topic)
         if create_progress:
             self.cluster.create_topic(self.progress, config={"cleanup.policy": "compact"})

@@ -117,7 +117,8 @@ fn a_client_that_nobody_keeps_a_session_for_is_at_one_node_only_and_its_will_is_
             here.work(millis(20));
             there.work(millis(1));
             if !there.is_connected() {
-                // It was quicker than what its last node told the homes (docs/design/sessions.md).
+                // It was quicker than what its last node told the homes
+                // (docs/internals/sessions.md).
                 there.connect(node.mqtt);
             }
         }

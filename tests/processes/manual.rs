@@ -246,13 +246,13 @@ fn follow(path: &str, spelled_out: fn(&str) -> String) -> usize {
 
 #[test]
 fn the_getting_started_commands_print_what_the_page_shows() {
-    let compared = follow("docs/getting-started.md", with_addresses);
+    let compared = follow("docs/start/getting-started.md", with_addresses);
     assert!(compared >= 4, "the page shows only {compared} outputs");
 }
 
 #[test]
 fn the_secured_mesh_commands_print_what_the_page_shows() {
     // This page names every address.
-    let compared = follow("docs/secure-mesh.md", str::to_owned);
+    let compared = follow("docs/start/secure-mesh.md", str::to_owned);
     assert!(compared >= 3, "the page shows only {compared} outputs");
 }

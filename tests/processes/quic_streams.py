@@ -1,6 +1,6 @@
 """Several streams: quic_streams.py PORT CA SCENARIO [ARGUMENT...]
 
-The rules are those of the brokers and clients that were first; docs/quic.md has them.
+The rules are those of the brokers and clients that were first; docs/develop/quic.md has them.
 Each scenario ends with "ok", or with the assertion that failed.
 """
 

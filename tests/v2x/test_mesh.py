@@ -1,4 +1,4 @@
-"""What docs/v2x.md promises, on a mesh along one road.
+"""What docs/develop/v2x.md promises, on a mesh along one road.
 
 west    east                far              regional
 0 m     1,500 m             20 km            40 km        and a unit without a position

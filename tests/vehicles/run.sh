@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the examples of docs/vehicles.md against real nodes on loopback. Needs Maven and JDK 17 or later.
+# Runs the examples of docs/develop/vehicles.md against real nodes on loopback. Needs Maven and JDK 17 or later.
 #
 # Usage: tests/vehicles/run.sh BIN_DIR BUILD_DIR [OPTION...]
 #

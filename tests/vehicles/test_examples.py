@@ -1,4 +1,4 @@
-"""The examples of docs/vehicles.md follow redirects and keep their session, over TLS."""
+"""The examples of docs/develop/vehicles.md follow redirects and keep their session, over TLS."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-# docs/deploy.md shows how to create the Secrets. The chart creates none, so no key is stored in a release.
+# docs/operate/deploy.md shows how to create the Secrets. The chart creates none, so no key is stored in a release.
 
 image:
   # Required: where you pushed the image of deploy/Containerfile.
@@ -89,7 +89,7 @@ shutdown:
 
 node:
   replicas: 3
-  # Any keys of docs/configuration.md. They override the chart's, and a list replaces the chart's list.
+  # Any keys of docs/reference/configuration.md. They override the chart's, and a list replaces the chart's list.
   config:
     node:
       # 0 would take all cores of the host but one, whatever the pod requests.
@@ -117,7 +117,7 @@ node:
   affinity: {}
   priorityClassName: ""
 
-# Its pods write one lake, and take over from each other. docs/deploy.md says which failures that covers.
+# Its pods write one lake, and take over from each other. docs/operate/deploy.md says which failures that covers.
 cloud:
   enabled: true
   # Defaults to 2. It is 1 for a release that was installed with one pod on its own volume, with

@@ -1,4 +1,4 @@
-//! Generates the key reference of `docs/configuration.md`, and checks that the page is current.
+//! Generates the key reference of `docs/reference/configuration.md`, and checks that it is current.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -17,7 +17,7 @@ const UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 <
 
 #[test]
 fn the_manual_lists_every_key_as_the_code_defines_it() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(BEGIN).expect("the page has the first marker");
     let (_, after) = rest.split_once(END).expect("the page has the second marker");
@@ -26,7 +26,7 @@ fn the_manual_lists_every_key_as_the_code_defines_it() {
         std::fs::write(&path, wanted).unwrap();
         return;
     }
-    assert!(page == wanted, "docs/configuration.md is stale: rerun with VERGE_DOCS_UPDATE=1");
+    assert!(page == wanted, "configuration.md is stale: rerun with VERGE_DOCS_UPDATE=1");
 }
 
 /// One Markdown table per section and per list of tables.

@@ -1,7 +1,7 @@
 //! Version 1 of the guest interface.
 //!
-//! `docs/functions.md` describes it for authors. A released import never changes, but others
-//! can be added.
+//! `docs/develop/functions.md` describes it for authors. A released import never changes, but
+//! others can be added.
 
 use std::sync::Arc;
 

@@ -3,7 +3,7 @@
 //! Each mutation breaks one rule of the mesh, at the place in the cores that enforces it. Mutations
 //! exist only in builds with `--cfg mutation`, where [`choose`] enables one at a time. In any other
 //! build [`Mutation::is_on`] is a constant `false`, and the compiler removes them.
-//! `docs/testing.md` describes which tests detect each one, and how quickly (`make mutations`).
+//! `docs/internals/testing.md` says which tests detect each one, and how fast (`make mutations`).
 
 /// A rule that is not kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

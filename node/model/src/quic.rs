@@ -1,4 +1,4 @@
-//! The constants of MQTT over QUIC (`docs/quic.md`).
+//! The constants of MQTT over QUIC (`docs/develop/quic.md`).
 
 /// The ALPN of MQTT over QUIC.
 pub const ALPN: &[u8] = b"mqtt";

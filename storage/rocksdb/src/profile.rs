@@ -10,7 +10,7 @@
 //! | compactions | 1 thread, 16 MB/s | 2 threads | 4 threads |
 //! | log size before a flush | 64 MB | 256 MB | 1 GB |
 //!
-//! See `docs/performance.md` for measurements.
+//! See `docs/reference/performance.md` for measurements.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,5 +1,5 @@
 //! A roadside unit that promises `buffered` loses its power, and with it what it had told others already
-//! (docs/storage.md).
+//! (docs/operate/storage.md).
 
 use std::ops::Range;
 

@@ -1,7 +1,7 @@
 //! No acknowledged message of QoS 1 or 2 is lost to a session that was subscribed, as far as every
 //! node knew, before it was given to its publisher. What was given up with a node that an operator said
 //! would not come back is counted, and no more is lost than that; nor is what that node took from its
-//! publisher counted, which it may have told nobody (docs/operations.md).
+//! publisher counted, which it may have told nobody (docs/operate/nodes.md).
 //!
 //! Where the power fails, this holds for what was promised `synced`, and for all that is sent afterwards.
 

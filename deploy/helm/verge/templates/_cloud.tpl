@@ -32,7 +32,7 @@ How the cloud tier is laid out, as JSON:
 {{- end -}}
 {{- $replicas = int (default $replicas .Values.cloud.replicas) -}}
 {{- if and (gt $replicas 1) (not (or $claim $elsewhere)) -}}
-{{- fail (printf "cloud.replicas: the lake is on the volume of %s-0; to share it, set cloud.storage.existingClaim as docs/deploy.md describes under \"Add the second pod\"" $name) -}}
+{{- fail (printf "cloud.replicas: the lake is on the volume of %s-0; to share it, set cloud.storage.existingClaim as docs/operate/deploy.md describes under \"Add the second pod\"" $name) -}}
 {{- end -}}
 
 {{- $oneHost := and (ne $claim "") (ne (toString $storage.accessMode) "ReadWriteMany") -}}
@@ -50,7 +50,7 @@ How the cloud tier is laid out, as JSON:
 {{- if eq .name "data" }}{{ $mounted = dig "persistentVolumeClaim" "claimName" "" . }}{{ end -}}
 {{- end -}}
 {{- if ne $mounted $wanted -}}
-{{- fail (printf "cloud.storage: these values move the cloud tier from %s to %s, and the chart copies neither the lake nor the data directories; prepare the volume as in docs/deploy.md, then run: kubectl -n %s delete statefulset %s" (default "a claim per pod" $mounted) (default "a claim per pod" $wanted) $.Release.Namespace $name) -}}
+{{- fail (printf "cloud.storage: these values move the cloud tier from %s to %s, and the chart copies neither the lake nor the data directories; prepare the volume as in docs/operate/deploy.md, then run: kubectl -n %s delete statefulset %s" (default "a claim per pod" $mounted) (default "a claim per pod" $wanted) $.Release.Namespace $name) -}}
 {{- end -}}
 {{- end -}}
 {{- end }}

@@ -1,6 +1,6 @@
 //! The mesh at the size of a country's roads, in one thread and in virtual time:
 //! `cargo run --release -p verge-mesh-proto --example many`. Prints the tables of
-//! `docs/performance.md`. An argument chooses one part: `members`, `registry`, `routes`.
+//! `docs/reference/performance.md`. An argument chooses one part: `members`, `registry`, `routes`.
 #![expect(clippy::print_stdout, clippy::wildcard_enum_match_arm, reason = "a program that prints")]
 
 mod world;

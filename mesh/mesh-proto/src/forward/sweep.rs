@@ -1,5 +1,5 @@
 //! Determines when no message for a session that left this region can still enter it. See
-//! `docs/design/sessions.md#between-regions`.
+//! `docs/internals/sessions.md#between-regions`.
 //!
 //! A cross-region message is planned again at each hop, and routes also travel hop by hop, through
 //! regional nodes. To *sweep* a node is to wait until the routes and messages it has to pass on

@@ -1,5 +1,5 @@
 //! Frames of a sweep, which waits for everything in transit between regions to arrive. See
-//! `docs/design/sessions.md#between-regions`.
+//! `docs/internals/sessions.md#between-regions`.
 
 use serde::{Deserialize, Serialize};
 

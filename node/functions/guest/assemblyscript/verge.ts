@@ -1,4 +1,4 @@
-// The interface of a Verge function, version 1. docs/functions.md describes it and its limits.
+// The interface of a Verge function, version 1. docs/develop/functions.md describes it.
 
 export const ABSENT: i32 = -1;
 export const DENIED: i32 = -2;

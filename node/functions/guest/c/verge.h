@@ -1,4 +1,4 @@
-// The interface of a Verge function, version 1. docs/functions.md describes it and its limits.
+// The interface of a Verge function, version 1. docs/develop/functions.md describes it.
 //
 // A function is a wasm32 module, and needs no C library. It defines verge_call(), which the
 // node calls once for each trigger. A pointer outside the module's memory traps.

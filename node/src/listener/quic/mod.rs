@@ -11,7 +11,7 @@
 //! can be polled from any thread, so the session's shard reads and writes the streams itself. Only
 //! the packets in quinn's buffers are copied between threads.
 //!
-//! MQTT over QUIC has no standard; `docs/quic.md` specifies the wire protocol.
+//! MQTT over QUIC has no standard; `docs/develop/quic.md` specifies the wire protocol.
 //!
 //! | file | purpose |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! Prevents duplicates when a session from another region overtakes copies of messages that it
-//! already received there (`docs/design/sessions.md#between-regions`).
+//! already received there (`docs/internals/sessions.md#between-regions`).
 //!
 //! Messages that other regions accepted before the session arrived are left to its older log
 //! segments ([`arrivals`](crate::arrivals)) until all regions are swept. Only then may those

@@ -1,8 +1,8 @@
 //! Moves a session from its old owner, the *source*, to its new owner, the *target*.
 //!
 //! A session's data under one ownership epoch is a *log segment*. The target claims a greater
-//! epoch, the source seals its segment, and the target pulls it. `docs/design/sessions.md` has the
-//! design.
+//! epoch, the source seals its segment, and the target pulls it. `docs/internals/sessions.md` has
+//! the design.
 //!
 //! Owns the `Shard` fields `sealed`, `flushing`, `importing`, `settling`, `pull_window`, `walks`,
 //! `trails`, `peers`, `offers`, `drain`, `steering` and `journal`. Called by `dispatch` with other

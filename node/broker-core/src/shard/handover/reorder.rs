@@ -15,7 +15,7 @@
 //!
 //! A session may move again while a message is ahead. Its segment records that, and the next owner
 //! has three or more paths (*ways* in the code), each with a part of the line. The message waits
-//! until (`docs/design/sessions.md#towards-the-subscriber`):
+//! until (`docs/internals/sessions.md#towards-the-subscriber`):
 //!
 //! - any path brings it without marking it as ahead, so its predecessors came by that path; or
 //! - every path has caught up or ended, so no predecessor can still arrive.
@@ -24,7 +24,7 @@
 //! for which it is a path is ahead again.
 //!
 //! A segment gets no new messages once its session has returned to that node: the next path through
-//! the node continues it (`docs/design/sessions.md#returning-to-a-node`).
+//! the node continues it (`docs/internals/sessions.md#returning-to-a-node`).
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;

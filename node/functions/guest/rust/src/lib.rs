@@ -3,7 +3,7 @@
 //! Name the entry point with [`function!`] in a crate of type `cdylib`, and build it with
 //! `cargo build --release --target wasm32-wasip1`. The standard library works, except for
 //! files, sockets and threads. `examples/count_messages.rs` is a complete function, and
-//! `docs/functions.md` describes triggers, permissions and limits.
+//! `docs/develop/functions.md` describes triggers, permissions and limits.
 
 use std::fmt;
 
