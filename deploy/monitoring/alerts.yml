@@ -1,4 +1,4 @@
-# Alert rules for nodes and verge-cloud. docs/operate/nodes.md says what to do for each, by its name.
+# Alert rules for nodes and verge-cloud. docs/operate/monitoring.md says what to do for each, by its name.
 
 groups:
   - name: verge-node

@@ -58,9 +58,9 @@ for name in verge verge-cloud; do
     inside systemd-analyze security --offline=yes --threshold=20 "/lib/systemd/system/$name.service" | tail -n 1
 done
 
-step "back up and restore, as docs/operate/nodes.md does"
+step "back up and restore, as docs/operate/backup.md does"
 inside verge pub -t saved -m before -q 1 -r
-script "$(commands_of operate/nodes.md 'Back up and restore' | grep -v s3://)" >/dev/null
+script "$(commands_of operate/backup.md 'Back up and restore' | grep -v s3://)" >/dev/null
 same "$(inside verge sub -t saved -C 1 -W 30)" before
 
 step "reload applies a change, and fails on an invalid file"

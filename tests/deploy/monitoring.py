@@ -166,7 +166,7 @@ class Files(Site):
     def test_every_alert_has_a_unit_test_and_an_action(self):
         tested = re.findall(r'alertname="(\w+)"', UNIT_TESTS.read_text())
         self.assertEqual(set(tested), alert_names())
-        manual = (ROOT / "docs/operate/nodes.md").read_text()
+        manual = (ROOT / "docs/operate/monitoring.md").read_text()
         self.assertEqual(
             set(re.findall(r"^\| `(Verge\w+)` \|", manual, re.MULTILINE)), alert_names()
         )

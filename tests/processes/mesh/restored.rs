@@ -1,4 +1,4 @@
-//! A node restored from an old backup, in a mesh that went on without it (docs/operate/storage.md).
+//! A node restored from an old backup, in a mesh that went on without it (docs/operate/backup.md).
 
 use std::fs;
 

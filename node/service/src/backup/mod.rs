@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Both commands build the result in a staging directory ([`Partial`]) and never overwrite files.
-//! `docs/operate/storage.md` explains what a restore means to a mesh.
+//! `docs/operate/backup.md` explains what a restore means to a mesh.
 
 pub mod manifest;
 mod partial;
