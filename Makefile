@@ -162,6 +162,7 @@ test-libraries:
 	@MAKEFLAGS= $(STEP) "machine" 300 tests/deploy/machine.sh $(DIRS)
 
 test-scripts:
+	@$(STEP) "reference" 300 deploy/reference/generate.py --check $(BIN)
 	@$(STEP) "monitoring" 600 tests/deploy/monitoring.sh $(DIRS)
 	@$(STEP) "V2X" 900 tests/v2x/run.sh $(DIRS)
 	@$(STEP) "vehicle examples" 600 tests/vehicles/run.sh $(DIRS)
@@ -300,6 +301,10 @@ lint: deps ## Format check and lints, also of the builds without optional featur
 
 doc: ## Build the documentation of the crates.
 	$(CARGO) doc $(QUICK) --workspace --no-deps
+
+.PHONY: reference
+reference: test-programs ## Write the limits, commands, routes and metrics of docs/reference; make test fails if they are stale.
+	deploy/reference/generate.py $(BIN)
 
 clean-data: ## Remove the default data directory.
 	rm -rf verge-data
