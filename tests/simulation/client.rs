@@ -395,7 +395,9 @@ impl Client {
         out: &mut BytesMut,
     ) {
         if let Some(station) = &mut self.station {
-            station.heard.take(crate::components::warnings::Denm::of(publish.payload));
+            let denm = crate::components::warnings::Denm::of(publish.payload);
+            oracle.note(now, format_args!("{} hears {denm:?} at node {}", self.name, self.node));
+            station.heard.take(denm);
         }
         if let Some(script) = &mut self.script {
             script.heard.push(script::Seen {

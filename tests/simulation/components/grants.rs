@@ -5,6 +5,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use verge_mesh_proto::grants::{GRANT_PREFIX, Grant};
 use verge_mesh_proto::settings::Setting;
+use verge_model::Role;
 
 use super::warnings::{DENMS, Denm};
 use super::{add_scripted, has_text, setting};
@@ -23,7 +24,9 @@ const GRANTED: [&str; 12] = [
 /// Returns the stolen unit.
 pub(super) fn add_to(plan: &mut Plan, rng: &mut StdRng) -> usize {
     let client = add_scripted(plan, &format!("{FORBIDDEN}script-thief"), &[], 0, rng);
-    plan.clients[client].node = plan.nodes - 1;
+    let may_be_stolen =
+        |node: &usize| plan.sites[*node].role == Role::Rsu && Some(*node) != issuer(plan);
+    plan.clients[client].node = (0..plan.nodes).rfind(may_be_stolen).expect("there are two units");
     let denm = String::from_utf8(Denm::FORGED.payload()).expect("it is JSON");
     for (topic, payload) in [
         ("task/0", "forged"),
@@ -36,9 +39,23 @@ pub(super) fn add_to(plan: &mut Plan, rng: &mut StdRng) -> usize {
     plan.clients[client].node
 }
 
-pub(super) fn prepare(world: &mut World, stolen: usize) -> Vec<Setting> {
+/// The node at which the operator decommissions another, which a unit may do only as an issuer.
+fn issuer(plan: &Plan) -> Option<usize> {
+    plan.acts.iter().find_map(|(_, act)| {
+        if let Act::Die { node } = act {
+            Some((node + 1) % plan.nodes)
+        } else if let Act::Forget { to, .. } = act {
+            Some(*to)
+        } else {
+            None
+        }
+    })
+}
+
+pub(super) fn prepare(world: &mut World, plan: &Plan, stolen: usize) -> Vec<Setting> {
+    let issuer = issuer(plan).map(|node| world.nodes[node].id.clone());
     let grants = world.nodes.iter_mut().enumerate().map(|(index, node)| {
-        node.enforces_grants = index != stolen;
+        (node.enforces_grants, node.issuer) = (index != stolen, issuer.clone());
         let mut grant = Grant::new(node.role, node.region.into());
         grant.publish = GRANTED.map(|level| format!("{level}/#")).into();
         setting(&format!("{GRANT_PREFIX}{}", node.id), grant.encode())

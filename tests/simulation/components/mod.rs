@@ -24,15 +24,19 @@ use crate::world::{Act, SECOND, World};
 /// The mountpoints of two tenants.
 const REALMS: [&str; 2] = ["east/", "west/"];
 
-#[test]
-fn components_hold_in_the_first_half_of_the_families() {
-    hold_for(seeds().filter(|seed| !Family::of(*seed).is_wide()).step_by(2));
+/// Each test takes a share of the seeds, so that they run in parallel and within the time limit.
+macro_rules! shares {
+    ($($name:ident)*) => {
+        const SHARES: &[&str] = &[$(stringify!($name)),*];
+        $(#[test]
+        fn $name() {
+            let dealt = seeds().filter(|seed| !Family::of(*seed).is_wide()).zip(SHARES.iter().cycle());
+            hold_for(dealt.filter(|(_, share)| **share == stringify!($name)).map(|(seed, _)| seed));
+        })*
+    };
 }
 
-#[test]
-fn components_hold_in_the_second_half_of_the_families() {
-    hold_for(seeds().filter(|seed| !Family::of(*seed).is_wide()).skip(1).step_by(2));
-}
+shares!(share_a share_b share_c share_d share_e share_f share_g share_h share_i share_j share_k);
 
 #[test]
 #[ignore = "large: make soak"]
@@ -75,7 +79,7 @@ fn check(seed: u64) {
     let stolen = grants::add_to(&mut plan, rng);
     plan.acts.sort_by_key(|(at, _)| *at);
     let world = &mut scenario::run_with(&plan, |world| {
-        let mut settings = grants::prepare(world, stolen);
+        let mut settings = grants::prepare(world, &plan, stolen);
         settings.extend([work_queues::setting(), things::prepare(world)]);
         files::prepare(world, &plan);
         restart_with(world, &settings);

@@ -11,6 +11,7 @@ use verge_mqtt_proto::{ProtocolVersion, QoS};
 
 use super::REALMS;
 use crate::client::Terms;
+use crate::family::Family;
 use crate::plan::{Part, Plan, TROUBLE};
 use crate::world::node::position;
 use crate::world::{Act, MS, SECOND, World};
@@ -123,6 +124,8 @@ pub(super) fn add_to(plan: &mut Plan, rng: &mut StdRng) -> Road {
             ));
         }
     }
+    // A node judges a DENM's age by its own clock, which in these families is up to a year ahead.
+    let epoch = EPOCH + if Family::SKEWED.contains(&plan.family) { 366 * 86_400_000 } else { 0 };
     for sequence in 0..WARNINGS {
         let (mut at, mut lon) = (rng.random_range(0..TROUBLE / 2), None);
         for left in (0..rng.random_range(1..=4)).rev() {
@@ -132,7 +135,7 @@ pub(super) fn add_to(plan: &mut Plan, rng: &mut StdRng) -> Road {
             let (place, ends) =
                 (LatLon { lat: 48.0, lon: lon.unwrap_or_default() }, left == 0 && rng.random());
             let metres = if ends { 50 } else { [1_000, 5_000, 10_000][rng.random_range(0..3)] };
-            let denm = Denm { sequence, time: EPOCH + at / MS, ends, place, metres };
+            let denm = Denm { sequence, time: epoch + at / MS, ends, place, metres };
             model.take(denm);
             // Another station may repeat it at any later time.
             for at in [at, rng.random_range(at..TROUBLE)].into_iter().take(rng.random_range(1..=2))

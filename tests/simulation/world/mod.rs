@@ -228,6 +228,7 @@ impl World {
                     life: 0,
                     faults: node::Faults::default(),
                     enforces_grants: false,
+                    issuer: None,
                     files: None,
                     things: None,
                 }

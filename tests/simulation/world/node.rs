@@ -72,6 +72,8 @@ pub(crate) struct Node {
     /// Whether it has V2X topics.
     pub(crate) reads_v2x: bool,
     pub(crate) enforces_grants: bool,
+    /// The node that no grant confines.
+    pub(crate) issuer: Option<NodeId>,
     /// Whether it speaks to nodes without a link by way of others.
     pub(crate) relays: bool,
     /// Whom it asks to join.
@@ -260,7 +262,7 @@ impl Node {
         };
         let mut core = MeshCore::new(config, mesh_restored, now, seed);
 
-        shared.grants.configure(&[], self.enforces_grants);
+        shared.grants.configure(self.issuer.as_slice(), self.enforces_grants);
         core.obey(Arc::clone(&shared.grants));
         core.open_settings(settings, Arc::new(crate::settings::Issuers));
         for shard in shards.iter_mut().filter(|_| self.enforces_grants) {
