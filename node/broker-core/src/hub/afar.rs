@@ -8,10 +8,13 @@
 //!
 //! A message therefore crosses between regions once and cannot loop, whatever the routes say.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use verge_mesh_proto::{NodeInfo, RouteHead};
 use verge_model::{Class, MessageId, Mutation, NodeKey, Now};
 use verge_mqtt_proto::QoS;
+use verge_storage::Batch;
 use verge_storage::key::{CopiedLog, LinkInKey};
 
 use super::{Custody, Hub};
@@ -20,6 +23,10 @@ use crate::origin_check::{self, Accepted};
 use crate::planner::Plan;
 use crate::record::{ForwardRecord, message_from_afar};
 use crate::router::{ForwardTargets, Origin};
+use crate::shard::api::SessionNo;
+
+/// The sessions whose deliveries go through a segment that they left at this node, with that segment.
+type Detours = BTreeMap<SessionNo, SessionNo>;
 
 impl Hub {
     /// Takes custody of a forwarded message. `again`: it could not be stored before.
@@ -120,13 +127,16 @@ impl Hub {
         if message.retain {
             self.overtaken.note((&message, routes), &plan, &self.shared.retained);
         }
-        if !Mutation::LateCopiesTaken.is_on() {
-            self.leave_to_older_logs(&mut plan, routes, now);
-        }
+        let detours = match Mutation::LateCopiesTaken.is_on() {
+            true => Detours::new(),
+            false => self.drop_owed_elsewhere(&mut plan, routes, now),
+        };
         if let Some(change) = change {
             self.planner.reconcile(&change, &message, now, &mut self.batch, &mut plan);
             plan.stored |= change.is_news();
         }
+        // Only now, because the open session has the position and the marks of warnings.
+        take_detours(&detours, &mut plan, now, &mut self.batch);
         if plan.stored {
             self.promise = self.shared.rules.custody_promise(message.topic.as_str(), self.promise);
         }
@@ -141,11 +151,21 @@ impl Hub {
         known: Option<RouteHead>,
         now: Now,
     ) {
-        let Self { shared, batch, .. } = self;
+        let detours = self.drop_owed_elsewhere(plan, known, now);
+        take_detours(&detours, plan, now, &mut self.batch);
+    }
+
+    fn drop_owed_elsewhere(
+        &mut self,
+        plan: &mut Plan,
+        known: Option<RouteHead>,
+        now: Now,
+    ) -> Detours {
+        let (Self { shared, batch, .. }, mut detours) = (self, Detours::new());
         if shared.arrivals.is_empty() {
-            return;
+            return detours;
         }
-        plan.deliveries.retain_mut(|(_, delivery)| {
+        plan.deliveries.retain(|(_, delivery)| {
             let (no, message) = (delivery.session, &delivery.message);
             let crossed_after = |no| {
                 shared.arrivals.crossed_at(no).is_some_and(|at| {
@@ -166,13 +186,14 @@ impl Hub {
             // That log may have begun after it too: what is made up for would stand behind later ones there.
             let was_owed = |log: &_| !was_elsewhere(*log) || shared.arrivals.log_of(*log).is_some();
             if let Some(log) = shared.arrivals.log_of(no).filter(was_owed) {
-                debts::pass_delivery(delivery, log, now, batch);
+                detours.insert(no, log);
                 return true;
             }
             debts::delete_delivery(delivery, batch);
             shared.counters.duplicate_suppressed(1);
             false
         });
+        detours
     }
 
     /// Whether it is a Will that has come by another way. What one member of a group leaves to
@@ -186,5 +207,16 @@ impl Hub {
             self.durable.wills.push(id);
         }
         !first
+    }
+}
+
+fn take_detours(detours: &Detours, plan: &mut Plan, now: Now, batch: &mut Batch) {
+    for (_, delivery) in &mut plan.deliveries {
+        if let Some(segment) = detours.get(&delivery.session)
+            && delivery.share.is_none()
+            && delivery.qos != QoS::AtMostOnce
+        {
+            debts::pass_delivery(delivery, *segment, now, batch);
+        }
     }
 }
