@@ -156,6 +156,9 @@ impl MeshCore {
             let is_home = agreed >= WIRE_ABROAD && info.role == Role::Regional;
             let region = region_key(&info.region);
             self.registry.place_abroad(peer, region, is_home && self.own.serves_clients());
+            if agreed >= WIRE_ABROAD && info.role == Role::Rsu {
+                self.registry.note_unit_abroad(peer);
+            }
         }
         self.fx.set_link(peer, kind, LinkState::Established);
         if self.fx.is_relayed(peer, kind) {

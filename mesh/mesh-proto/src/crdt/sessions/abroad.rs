@@ -8,14 +8,17 @@
 //! A session that began while some region could not be asked is announced to all regions.
 //!
 //! Only regional nodes serve as replicas for other regions, and not those whose handshake shows an
-//! earlier version without cross-region sessions.
+//! earlier version without cross-region sessions. While none of a region's is linked, lookups go to the
+//! roadside units that are replicas within that region.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use smallvec::SmallVec;
 use verge_model::{Claim, NodeKey};
 
 use super::entry::RegistryEntry;
+use super::homes::rank;
 use super::homes::{Candidate, Homes};
 use crate::limits::HOMES;
 use crate::regions::BEYOND;
@@ -29,6 +32,8 @@ pub(super) struct Abroad {
     /// Of which region each node is that is not of this one's, and whether it may be a home.
     nodes: BTreeMap<NodeKey, (NodeKey, bool)>,
     homes: BTreeMap<NodeKey, Homes>,
+    /// The roadside units whose handshake has shown that they answer other regions.
+    pub(super) units: BTreeSet<NodeKey>,
 }
 
 impl Abroad {
@@ -42,6 +47,7 @@ impl Abroad {
     }
 
     pub(super) fn forget(&mut self, node: NodeKey) {
+        self.units.remove(&node);
         if let Some((region, _)) = self.nodes.remove(&node) {
             self.choose(region);
         }
@@ -65,6 +71,21 @@ impl Abroad {
     /// The homes of a group in each other region.
     pub(super) fn all(&self, group: u8) -> impl Iterator<Item = &[NodeKey]> {
         self.homes.values().map(move |homes| homes.of(group))
+    }
+
+    /// The units that complete the replicas of a group, beside these regional nodes of their region.
+    pub(super) fn units_beside(&self, regional: &[NodeKey], group: u8) -> Vec<NodeKey> {
+        let region_of = |node: &NodeKey| self.nodes.get(node).map(|(region, _)| *region);
+        let region = regional.first().and_then(region_of);
+        let mut units = Vec::from_iter(
+            self.units
+                .iter()
+                .copied()
+                .filter(|unit| region_of(unit) == region && !self.is_home(*unit)),
+        );
+        units.sort_unstable_by_key(|unit| rank(*unit, group.into()));
+        units.truncate(HOMES.saturating_sub(regional.len()));
+        units
     }
 
     /// The homes of an entry in other regions.

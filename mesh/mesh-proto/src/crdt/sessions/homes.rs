@@ -42,7 +42,7 @@ impl Homes {
     pub(crate) fn join(&mut self, candidate: Candidate) {
         let Candidate { node, regional } = candidate;
         for ((group, homes), ranks) in (0_u64..).zip(&mut self.groups).zip(&mut self.ranks) {
-            let rank = (!regional, u64::MAX - mix(node.0 ^ mix(group)));
+            let rank = (!regional, rank(node, group));
             let is_better = |at: &usize| (ranks[*at], homes[*at]) < (rank, node);
             let place = (0..homes.len()).take_while(is_better).count();
             if place < HOMES {
@@ -79,6 +79,11 @@ pub(super) fn mix(mut hash: u64) -> u64 {
     hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
     hash ^ (hash >> 33)
+}
+
+/// Among nodes of one role, the lowest ranks are the replicas of a group.
+pub(super) fn rank(node: NodeKey, group: u64) -> u64 {
+    u64::MAX - mix(node.0 ^ mix(group))
 }
 
 #[cfg(test)]

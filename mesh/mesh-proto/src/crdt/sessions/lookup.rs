@@ -160,6 +160,11 @@ impl Registry {
             let asked = homes.iter().find(|home| fx.send(**home, Lane::Control, &ask));
             pending.abroad.extend(asked.copied());
             if asked.is_none() {
+                // They may know the session. If they do not, their region still counts as unheard.
+                let units = self.abroad.units_beside(homes, group_of(client.stable_hash()));
+                pending
+                    .abroad
+                    .extend(units.into_iter().filter(|unit| fx.send(*unit, Lane::Control, &ask)));
                 let may_be_up = !has_settled || homes.iter().copied().any(&is_up);
                 pending.unheard = pending.unheard.max(Some(may_be_up));
             }

@@ -292,6 +292,11 @@ impl Registry {
         self.abroad.place(node, region, is_home);
     }
 
+    /// A roadside unit of another region answers lookups.
+    pub(crate) fn note_unit_abroad(&mut self, node: NodeKey) {
+        self.abroad.units.insert(node);
+    }
+
     pub(crate) fn forget_abroad(&mut self, node: NodeKey) {
         self.abroad.forget(node);
     }
