@@ -304,7 +304,8 @@ doc: ## Build the documentation of the crates.
 	$(CARGO) doc $(QUICK) --workspace --no-deps
 
 .PHONY: reference
-reference: test-programs ## Write the limits, commands, routes and metrics of docs/reference; make test fails if they are stale.
+reference: test-programs ## Write the keys, limits, commands, routes and metrics of docs/reference; make test fails if they are stale.
+	VERGE_DOCS_UPDATE=1 $(NEXTEST) the_manual_lists_every_key
 	deploy/reference/generate.py $(BIN)
 
 clean-data: ## Remove the default data directory.

@@ -86,7 +86,7 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("listeners.connect_rate_max", Count, "maximum CONNECTs per second, 0 is unlimited; more get 0x9F (0x03 before MQTT 5.0)"),
     ("listeners.proxy_protocol", Flag, "require a PROXY protocol header on every connection"),
     ("listeners.proxy_trusted", List(&Network), "networks whose PROXY protocol and X-Forwarded-For headers are trusted"),
-    ("listeners.auth", List(&Text), "names of the links of auth.chain that apply, in this order; all if empty"),
+    ("listeners.auth", List(&Text), "names of the authenticators of auth.chain that apply, in this order; all if empty"),
     ("listeners.allow_anonymous", ANONYMOUS, "overrides auth.allow_anonymous"),
     ("listeners.mountpoint", Text, "prefix of its clients' topics, with placeholders such as ${username}; ends with /"),
     ("listeners.origins", List(&Text), "origins of the web pages that may connect by WebSocket; any if not set"),

@@ -59,7 +59,7 @@ impl Rules {
                 refused,
             ),
             of_backlogs("outbox_rows", "Rows that wait for a destination", |it| it.rows),
-            of_backlogs("outbox_bytes", "Bytes of those rows", |it| it.bytes),
+            of_backlogs("outbox_bytes", "Bytes that wait for a destination", |it| it.bytes),
             of_backlogs(
                 "outbox_dropped_rows_total",
                 "Rows dropped at uplink.backlog_bytes_max",

@@ -177,7 +177,7 @@ impl CountersSnapshot {
             ),
             (
                 "retained_superseded_messages_total",
-                "Retained messages from other nodes that were not delivered because a newer value came first",
+                "Retained messages from other nodes that arrived after a newer value",
                 self.retained_superseded,
             ),
             (

@@ -19,7 +19,8 @@ const CLOCK_OFFSET: Kind =
 const LINK_UP: Kind = ("link_up", "Whether a link to a node is up");
 const RTT: Kind = ("link_rtt_seconds", "The round trip to a node as estimated now");
 const SENT: Kind = ("link_sent_packets_total", "Packets sent since the link came up");
-const SENT_BYTES: Kind = ("link_sent_bytes_total", "Bytes of those packets, with UDP and IP");
+const SENT_BYTES: Kind =
+    ("link_sent_bytes_total", "Bytes sent since the link came up, with UDP and IP");
 const LOST: Kind = ("link_lost_packets_total", "Packets lost since the link came up");
 const LANE_QUEUED: Kind = ("link_lane_queued_bytes", "Bytes that wait for QUIC");
 const LANE_SENT: Kind =
