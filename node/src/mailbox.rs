@@ -8,7 +8,7 @@ pub(crate) mod hub;
 pub(crate) mod shard;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Waker};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -54,6 +54,16 @@ pub struct Mailbox<M, C, Own = ToShard> {
     inner: Arc<Mutex<Inner<Piece<M, Own>, C>>>,
     /// What may wait in it, by weight; the last piece may pass it.
     max: usize,
+    /// Converts own mail for a reader that knows only `M`.
+    front: Arc<OnceLock<Front<M, Own>>>,
+}
+
+struct Front<M, Own>(Box<dyn Fn(Own) -> Option<M> + Send + Sync>);
+
+impl<M, Own> std::fmt::Debug for Front<M, Own> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Front")
+    }
 }
 
 #[derive(Debug)]
@@ -71,7 +81,11 @@ impl<M: Weigh, C> Mailbox<M, C> {
         Self::with_room(max)
     }
 
-    /// Takes all mail `M` and all completions, into queues that are empty. What comes later wakes the reader's task.
+    pub(crate) fn set_front(&self, convert: impl Fn(ToShard) -> Option<M> + Send + Sync + 'static) {
+        self.front.get_or_init(|| Front(Box::new(convert)));
+    }
+
+    /// Takes everything, into queues that are empty. What comes later wakes the reader's task.
     pub fn take(
         &self,
         cx: &mut Context<'_>,
@@ -82,7 +96,7 @@ impl<M: Weigh, C> Mailbox<M, C> {
         self.take_pieces(cx, &mut pieces, completions);
         mail.extend(pieces.into_iter().filter_map(|piece| match piece {
             Piece::Released(mail) => Some(mail),
-            Piece::Own(_) => None,
+            Piece::Own(mail) => self.front.get().and_then(|Front(convert)| convert(mail)),
         }));
     }
 }
@@ -91,7 +105,7 @@ impl<M: Weigh, C, Own: Weigh> Mailbox<M, C, Own> {
     pub(crate) fn with_room(max: usize) -> Self {
         let inner =
             Inner { mail: VecDeque::new(), weight: 0, completions: VecDeque::new(), reader: None };
-        Self { inner: Arc::new(Mutex::new(inner)), max }
+        Self { inner: Arc::new(Mutex::new(inner)), max, front: Arc::default() }
     }
 
     /// Moves mail from the front of `mail` into the box while there is room. What remains in `mail`
@@ -200,7 +214,7 @@ fn wake<M, C>(mut inner: MutexGuard<'_, Inner<M, C>>) {
 
 impl<M, C, Own> Clone for Mailbox<M, C, Own> {
     fn clone(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner), max: self.max }
+        Self { inner: Arc::clone(&self.inner), max: self.max, front: Arc::clone(&self.front) }
     }
 }
 

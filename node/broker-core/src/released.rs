@@ -130,6 +130,12 @@ impl Hub {
 }
 
 impl NodeShared {
+    /// The notice that a released driver carries in place of internal mail.
+    #[doc(hidden)]
+    pub fn relay_to(&self, shard: ShardIndex, mail: ToShard) -> Mail {
+        self.relay.to_shard(shard, mail)
+    }
+
     /// Has the hub send a frame for a component on another thread. Send it the mail that this returns.
     #[must_use]
     pub fn send_on(&self, to: NodeKey, channel: Channel, frame: Vec<u8>) -> Option<HubMail> {

@@ -1,7 +1,9 @@
-//! The keys that are newer than the released [`Config`](crate::Config), which gains no field.
+//! The keys that are newer than the released [`Config`], which gains no field.
 
 use serde::{Deserialize, Serialize};
 use verge_model::Role;
+
+use crate::{Config, ConfigError};
 
 /// One field for each section, with a struct of its added keys. A released section may appear here too.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -24,5 +26,14 @@ impl Added {
             #[cfg(test)]
             queue: Example { example_max: 3 },
         }
+    }
+
+    /// Checks ranges, and conflicts with other keys. Every start, reload and `verge check` does that.
+    pub(crate) fn check(&self, _released: &Config) -> Result<(), ConfigError> {
+        #[cfg(test)]
+        if self.queue.example_max == 0 {
+            return crate::check::wrong("queue.example_max = 0: at least 1".to_owned());
+        }
+        Ok(())
     }
 }

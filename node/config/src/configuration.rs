@@ -78,6 +78,7 @@ mod tests {
     fn an_added_key_is_loaded_checked_explained_and_reloaded_like_a_released_one() {
         let wanted = load("queue.example_max=7").unwrap();
         assert!(wanted.explain().contains("example_max = 7"));
+        assert!(load("queue.example_max=0").is_err());
         let error = load("queue.example_max=many").unwrap_err().to_string();
         assert!(error.contains("queue.example_max = \"many\""), "{error}");
 

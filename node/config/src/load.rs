@@ -203,8 +203,10 @@ impl Loader {
             *at_mut(&mut merged, &key) = value;
             sources.insert(key, place);
         }
-        Configuration::from_tree(merged, sources)
-            .map_err(|error| ConfigError::Conflict(format!("configuration: {error}")))
+        let whole = Configuration::from_tree(merged, sources)
+            .map_err(|error| ConfigError::Conflict(format!("configuration: {error}")))?;
+        whole.added.check(&whole.config)?;
+        Ok(whole)
     }
 }
 

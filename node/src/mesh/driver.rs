@@ -146,6 +146,7 @@ impl Driver {
             view,
             settings,
         } = parts;
+        mailboxes.relay_through(&shared);
         let (links, events) = links.unzip();
         for member in hub.core().members() {
             if member.info.is_some_and(|info| info.role == Role::Cloud) {

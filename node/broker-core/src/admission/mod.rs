@@ -91,7 +91,7 @@ pub(crate) enum Signature {
     Verified(Verdict),
 }
 
-/// Shows that a message has passed [`admit`]. Whatever plans or stores a new message asks for it.
+/// Shows that a message has passed [`admit`]. Planning one without a PUBLISH, or delaying one, takes it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Admitted {
     verdict: Option<Verdict>,

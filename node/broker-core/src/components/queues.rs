@@ -6,7 +6,7 @@ use std::time::Duration;
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{Channel, MeshCore};
 use verge_model::internal::component::Status;
-use verge_model::{Class, Millis, NodeKey, Role};
+use verge_model::{Class, Millis, NodeKey, Role, UnixMillis};
 use verge_queues::{Collected, Entry, Io, Output, Queues, Received};
 use verge_storage::internal::meta::{self, Rows};
 use verge_storage::record::MessageRecord;
@@ -30,6 +30,12 @@ pub(crate) struct WorkQueues {
     targets_due: Millis,
     /// See [`QueueMail::Drain`].
     drain: Option<bool>,
+}
+
+/// A peer's message, and when it arrives.
+pub(crate) struct Transfer<'a> {
+    record: &'a MessageRecord,
+    at: UnixMillis,
 }
 
 /// What waits for the hub's batch.
@@ -117,14 +123,17 @@ impl Component for WorkQueues {
     const NAME: &'static str = "work queues";
     const ROWS: &'static [Rows] = &[meta::WORK_QUEUES];
 
-    type Item<'a> = &'a MessageRecord;
+    type Item<'a> = Transfer<'a>;
 
     /// A queue's messages are checked as those of a shared subscription are.
-    fn is_granted(shared: &NodeShared, from: NodeKey, record: &MessageRecord) -> bool {
+    fn is_granted(
+        shared: &NodeShared,
+        from: NodeKey,
+        Transfer { record, at }: Transfer<'_>,
+    ) -> bool {
         !shared.grants.is_active()
             || message_from_record(record.clone()).is_ok_and(|message| {
-                message.id.node != from
-                    || origin_check::accepts_own(shared, from, &message, message.stamp.wall())
+                message.id.node != from || origin_check::accepts_own(shared, from, &message, at)
             })
     }
 
@@ -141,8 +150,9 @@ impl Component for WorkQueues {
     }
 
     fn handle_frame(&mut self, frame: &Inbound, cx: &mut Context<'_>) {
-        let can_store = !cx.shared.storage.is_refusing();
+        let (can_store, at) = (!cx.shared.storage.is_refusing(), cx.now.wall);
         frame.read::<Self>(cx.shared, |body, is_granted| {
+            let is_granted = &|record: &MessageRecord| is_granted(Transfer { record, at });
             self.call(cx, |queues, io| {
                 queues.handle_frame((frame.from, body), (is_granted, can_store), io)
             })

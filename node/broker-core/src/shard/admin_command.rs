@@ -43,12 +43,15 @@ pub(super) fn run(shard: &mut Shard, command: Command, now: Now) -> Option<()> {
         }
         Command::RemoveRetained(topic) => {
             shard.shared.retained.matches(topic.as_str(), now.wall, 1).pop()?;
+            let name = topic.clone();
             shard.publish_own(
                 Origin::Operator,
                 NodeMessage { topic, payload: <_>::default(), retain: true },
                 true,
                 now,
             );
+            // It is still there if the removal was not admitted.
+            shard.shared.retained.matches(name.as_str(), now.wall, 1).is_empty().then_some(())?;
         }
     }
     shard.turn.promise(shard.config.promise);

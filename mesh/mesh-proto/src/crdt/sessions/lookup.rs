@@ -63,6 +63,8 @@ struct Pending {
     waiting: SmallVec<[NodeKey; HOMES]>,
     /// Homes in other regions that were asked too.
     abroad: SmallVec<[NodeKey; HOMES]>,
+    /// Units that were asked for a region whose regional nodes are out of reach. Their silence refuses nobody.
+    units: Vec<NodeKey>,
     /// The session is known to be in this region: no other need be waited for.
     is_near: bool,
     complete: bool,
@@ -79,7 +81,8 @@ struct Pending {
 
 impl Pending {
     fn is_done(&self, silent: &BTreeSet<NodeKey>) -> bool {
-        let is_rest_silent = self.waiting.iter().all(|home| silent.contains(home));
+        let units = self.units.iter().filter(|_| !self.is_near);
+        let is_rest_silent = self.waiting.iter().chain(units).all(|home| silent.contains(home));
         is_rest_silent && !self.is_unanswered() && !self.awaits_abroad()
     }
 
@@ -98,10 +101,11 @@ impl Pending {
 
     /// A home answered, or will not; `false`: it was not asked.
     fn heard(&mut self, home: NodeKey) -> bool {
-        let before = self.waiting.len() + self.abroad.len();
+        let before = self.waiting.len() + self.abroad.len() + self.units.len();
         self.waiting.retain(|waiting| *waiting != home);
+        self.units.retain(|waiting| *waiting != home);
         self.abroad.retain(|waiting| *waiting != home);
-        self.waiting.len() + self.abroad.len() < before
+        self.waiting.len() + self.abroad.len() + self.units.len() < before
     }
 }
 
@@ -129,6 +133,7 @@ impl Registry {
             found: self.entry(&client),
             waiting: SmallVec::new(),
             abroad: SmallVec::new(),
+            units: Vec::new(),
             is_near: false,
             complete: true,
             has_dead_home: false,
@@ -163,7 +168,7 @@ impl Registry {
                 // They may know the session. If they do not, their region still counts as unheard.
                 let units = self.abroad.units_beside(homes, group_of(client.stable_hash()));
                 pending
-                    .abroad
+                    .units
                     .extend(units.into_iter().filter(|unit| fx.send(*unit, Lane::Control, &ask)));
                 let may_be_up = !has_settled || homes.iter().copied().any(&is_up);
                 pending.unheard = pending.unheard.max(Some(may_be_up));
@@ -205,7 +210,11 @@ impl Registry {
             self.lookups.silent.remove(&peer);
         } else if self.lookups.silent.insert(peer) {
             let all = self.lookups.all().into_iter().flatten();
-            let waiting = all.filter(|(_, it)| it.waiting.contains(&peer)).map(|(id, _)| *id);
+            let waiting = all
+                .filter(|(_, lookup)| {
+                    lookup.waiting.contains(&peer) || lookup.units.contains(&peer)
+                })
+                .map(|(id, _)| *id);
             for id in waiting.collect::<Vec<_>>() {
                 self.answer_if_done(id, fx);
             }

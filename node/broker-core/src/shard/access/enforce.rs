@@ -126,10 +126,21 @@ impl Shard {
                     remote.connect = Some(Box::new(pending));
                     return;
                 }
-                Err(_) => {
+                Err(Refusal::Denied) => {
                     self.authz.count_denial(Action::Publish);
                     pending.will = None;
                 }
+                Err(
+                    Refusal::Unmountable
+                    | Refusal::Banned
+                    | Refusal::Quota
+                    | Refusal::Reserved
+                    | Refusal::ThingTopic
+                    | Refusal::NotGranted
+                    | Refusal::Unsigned(_)
+                    | Refusal::Invalid { .. }
+                    | Refusal::Warning(_),
+                ) => pending.will = None,
             }
             let things = &self.shared.things;
             let thing = pending.will.as_ref().and_then(|it| things.requested_by(it.topic.as_str()));

@@ -1,15 +1,18 @@
 //! The phases of a move and of a log segment. They change only by the events in the two `match`es here.
 //!
-//! ```text
-//! move:     Idle ──Claim──▶ Claiming ──Defer──▶ Deferred
-//!             ▲                │  ▲ Redirect       │
-//!             └────────────────┴──┴────────────────┘  SourceAnswered, ServedWithoutSource, Sealed
-//!
-//! registry: Answered ──RegistryAsked──▶ Asked ──SourceAnswered──▶ SourceFirst ──RegistryAnswered──▶ Answered
-//!
-//! header:   Awaited ──Decided──▶ Merged ──Await──▶ AwaitedAgain
-//!              └──Skip──▶ Skipped ──IdsMerged──▶ Merged
-//! ```
+//! | step of a handover | event | move | the source's segment |
+//! |---|---|---|---|
+//! | the target claims a greater epoch | `Claim` | `Claiming` | header `Awaited` |
+//! | with a token, it asks the registry meanwhile | `RegistryAsked` | registry `Asked` | |
+//! | the source seals its segment | `Sealed`, at the source | | |
+//! | the header arrives | `Decided` | | header `Merged` |
+//! | it names an earlier owner that served the client | `Defer` | `Deferred` | that one's header `Awaited` |
+//! | it is durable | `SourceAnswered` | `Idle`; or registry `SourceFirst`, and again after `RegistryAnswered` | |
+//! | or the source is silent | `ServedWithoutSource`, `Skip` | `Idle` | header `Skipped` |
+//! | or a later owner turns up | `Reclaim` | `Claiming` that one's segment | |
+//! | the client gets CONNACK | `Accepted`, `ConnackSent` | | |
+//! | the target has pulled all that was sealed | `HistoryKnown` | | history `Known` |
+//! | the source withdraws its routes | `Pulled` | | routes `Closing`, and then it is removed |
 //!
 //! The parts of a state are independent, because the source, the registry and the disk answer in any
 //! order. `verge_mesh_proto::handover::Import` has the phases of the pull itself.
