@@ -336,8 +336,8 @@ impl Shard {
                 let no = self.sealed.get(&(client.clone(), *fragment))?;
                 match &self.sessions.get(&no)?.ownership {
                     Ownership::Open => None,
-                    Ownership::Sealed(sealed) if sealed.closed => Some("closed"),
-                    Ownership::Sealed(sealed) if sealed.routed.is_some() => {
+                    Ownership::Sealed(sealed) if sealed.is_closed() => Some("closed"),
+                    Ownership::Sealed(sealed) if sealed.state.routed().is_some() => {
                         Some("waiting for late messages")
                     }
                     Ownership::Sealed(_) => Some("sealed"),

@@ -1,4 +1,4 @@
-//! The phases of a move and of a log segment. They change only by the events in the two `match`es here.
+//! The phases of a move, and of a log segment at its target and its source. Only the `apply`s here change them.
 //!
 //! | step of a handover | event | move | the source's segment |
 //! |---|---|---|---|
@@ -12,12 +12,13 @@
 //! | or a later owner turns up | `Reclaim` | `Claiming` that one's segment | |
 //! | the client gets CONNACK | `Accepted`, `ConnackSent` | | |
 //! | the target has pulled all that was sealed | `HistoryKnown` | | history `Known` |
-//! | the source withdraws its routes | `Pulled` | | routes `Closing`, and then it is removed |
+//! | the source withdraws its routes | there `Routed`, `FlushAsked`, `RoutesWithdrawn`, `Closed`; here `Pulled` | | routes `Closing`, and then it is removed |
 //!
 //! The parts of a state are independent, because the source, the registry and the disk answer in any
 //! order. `verge_mesh_proto::handover::Import` has the phases of the pull itself.
 
-use verge_model::Claim;
+use verge_mesh_proto::RouteHead;
+use verge_model::{Claim, Millis};
 
 /// Whether the client waits for a segment's header, which says what its session is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -310,6 +311,93 @@ impl SegmentState {
 
     pub(super) fn is_closing(self) -> bool {
         self.routes == Routes::Closing
+    }
+}
+
+/// How far the target's routes have replaced those of a sealed segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Rerouting {
+    /// The target has not said that it has the session's routes.
+    Awaited,
+    /// It has them from this operation on.
+    Routed(RouteHead),
+    /// The hub is asked to say when all that was planned without them has arrived.
+    Flushing(RouteHead),
+}
+
+/// Whether messages can still arrive at a sealed segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Inflow {
+    Open,
+    /// Its routes are withdrawn, and nothing arrives after this time.
+    Closing(Millis),
+    Closed,
+}
+
+/// The state of a sealed segment at the source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct SealedState {
+    rerouting: Rerouting,
+    inflow: Inflow,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum SealedEvent {
+    /// A later claim wants it.
+    Retargeted,
+    Routed(RouteHead),
+    FlushAsked,
+    RoutesWithdrawn {
+        closes_at: Millis,
+    },
+    Closed,
+}
+
+impl SealedState {
+    pub(super) const NEW: Self = Self { rerouting: Rerouting::Awaited, inflow: Inflow::Open };
+
+    pub(super) fn apply(&mut self, event: SealedEvent) {
+        use SealedEvent::*;
+        match (event, self.routed(), self.inflow) {
+            (Retargeted, ..) => self.rerouting = Rerouting::Awaited,
+            (Routed(head), known, _) if known < Some(head) => {
+                self.rerouting = Rerouting::Routed(head)
+            }
+            (FlushAsked, Some(head), _) => self.rerouting = Rerouting::Flushing(head),
+            (RoutesWithdrawn { closes_at }, _, Inflow::Open) => {
+                self.inflow = Inflow::Closing(closes_at)
+            }
+            (Closed, ..) => self.inflow = Inflow::Closed,
+            (Routed(_) | FlushAsked | RoutesWithdrawn { .. }, ..) => {}
+        }
+    }
+
+    pub(super) fn routed(self) -> Option<RouteHead> {
+        match self.rerouting {
+            Rerouting::Awaited => None,
+            Rerouting::Routed(head) | Rerouting::Flushing(head) => Some(head),
+        }
+    }
+
+    pub(super) fn is_flushing(self, head: RouteHead) -> bool {
+        self.rerouting == Rerouting::Flushing(head)
+    }
+
+    pub(super) fn has_routes(self) -> bool {
+        self.inflow == Inflow::Open
+    }
+
+    pub(super) fn is_closed(self) -> bool {
+        self.inflow == Inflow::Closed
+    }
+
+    /// When the flush is asked for, or the segment closes.
+    pub(super) fn poll_timeout(self, linger_until: Millis) -> Option<Millis> {
+        match (self.inflow, self.rerouting) {
+            (Inflow::Closing(at), _) => Some(at),
+            (Inflow::Open, Rerouting::Routed(_)) => Some(linger_until),
+            (Inflow::Open | Inflow::Closed, _) => None,
+        }
     }
 }
 

@@ -26,7 +26,8 @@
 //! | `facade` | what other folders may ask and tell it |
 //! | `listing` | the segments as rows and headers list them |
 //! | `answers` | combines the answers of the source and of the registry |
-//! | `sealed` | the index of sealed segments |
+//! | `sealed` | sealed segments, and their index |
+//! | `closing` | withdraws a sealed segment's routes, and closes it |
 //! | `requests` | sends segment requests within the pull window |
 //! | `pull_window` | limits concurrent requests to one node |
 //! | `merge` | merges pulled entries into the session |
@@ -50,6 +51,7 @@
 
 mod abandon;
 mod answers;
+mod closing;
 mod completed;
 mod conflicts;
 mod cross_region;

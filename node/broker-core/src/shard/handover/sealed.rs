@@ -1,9 +1,12 @@
-//! The index of sealed log segments: sessions that this node is handing over.
+//! The segments that this node has sealed, and their index.
 
 use std::collections::BTreeMap;
 
 use verge_model::{Claim, ClientKey};
+use verge_model::{Millis, UnixMillis};
+use verge_mqtt_proto::session::OrderKey;
 
+use super::machine::{SealedEvent, SealedState};
 use crate::shard::api::SessionNo;
 
 /// A client, and the ownership epoch under which its log segment was written.
@@ -46,5 +49,58 @@ impl SealedLogs {
 
     pub(in crate::shard) fn len(&self) -> usize {
         self.0.len()
+    }
+}
+
+/// A log on its way out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Sealed {
+    /// The claim it was sealed for.
+    pub(crate) to: Claim,
+    /// Another node's claim that it was sealed for before. That node may have served the client from it.
+    pub(crate) earlier: Option<Claim>,
+    /// When, for the session's expiry.
+    pub(crate) at: UnixMillis,
+    pub(super) state: SealedState,
+    /// When this node's routes may go, at the earliest.
+    pub(super) linger_until: Millis,
+    /// Whether the new owner was told of what came since its last pull.
+    pub(crate) nudged: bool,
+    /// Whether its packet ids stand for messages that this node has alone, under `strict`.
+    pub(crate) unvouched: bool,
+    /// Up to where a new owner was given it; unknown in a node's next incarnation until it asks.
+    pub(crate) given: Option<OrderKey>,
+}
+
+impl Sealed {
+    pub(in crate::shard) fn new(to: Claim, at: UnixMillis, linger_until: Millis) -> Self {
+        Self {
+            to,
+            earlier: None,
+            at,
+            state: SealedState::NEW,
+            linger_until,
+            nudged: false,
+            unvouched: false,
+            given: None,
+        }
+    }
+
+    /// What was recovered for a silent node has no routes, and is complete.
+    pub(in crate::shard) fn recovered(mut self) -> Self {
+        self.state.apply(SealedEvent::Closed);
+        Self { given: Some(OrderKey::default()), ..self }
+    }
+
+    pub(in crate::shard) fn has_routes(&self) -> bool {
+        self.state.has_routes()
+    }
+
+    pub(in crate::shard) fn is_closed(&self) -> bool {
+        self.state.is_closed()
+    }
+
+    pub(in crate::shard) fn poll_timeout(&self) -> Option<Millis> {
+        self.state.poll_timeout(self.linger_until)
     }
 }

@@ -21,6 +21,7 @@ use verge_mqtt_proto::session::{Entry, Hold, InflightState, OrderKey, Outbound};
 use verge_storage::key::LANE_OWN;
 
 use super::machine::MoveEvent;
+use super::machine::{SealedEvent, SealedState};
 use crate::debts;
 use crate::ledger::Settled;
 use crate::record::{message_to_record, will_to_record};
@@ -178,11 +179,8 @@ impl Shard {
             to: claim,
             earlier: None,
             at: now.wall,
-            routed: None,
-            flushing: false,
+            state: SealedState::NEW,
             linger_until: now.mono + linger,
-            closes_at: None,
-            closed: false,
             nudged: true,
             unvouched: false,
             given: Some(OrderKey::default()),
@@ -256,8 +254,7 @@ impl Shard {
                 sealed.earlier = Some(sealed.to);
             }
             sealed.to = claim;
-            sealed.routed = None;
-            sealed.flushing = false;
+            sealed.state.apply(SealedEvent::Retargeted);
         }
         if sealed.unvouched {
             return self.refuse_handover(from, &client, fragment, claim, Refusal::Busy);
@@ -334,7 +331,7 @@ impl Shard {
         let all = session.outbound.is_recalled();
         let Some(sealed) = session.sealed_mut() else { return };
         sealed.nudged = false;
-        let (closed, closing) = (sealed.closed && all, sealed.closes_at.is_some());
+        let (closed, closing) = (sealed.is_closed() && all, !sealed.has_routes());
         // Who finds nothing asks later and later.
         let wait = match session.moving.reminder {
             Some((_, wait)) if entries.is_empty() && !closed => (wait * 2).min(REMINDER_LAST),
@@ -383,14 +380,11 @@ impl Shard {
         else {
             return;
         };
-        if sealed.routed < Some(head) {
-            sealed.routed = Some(head);
-            sealed.flushing = false;
-        }
-        if Mutation::RoutesGoAtOnce.is_on() && sealed.closes_at.is_none() {
+        sealed.state.apply(SealedEvent::Routed(head));
+        if Mutation::RoutesGoAtOnce.is_on() && sealed.has_routes() {
             return self.begin_closing(no, now);
         }
-        if !patient && sealed.linger_until <= now.mono && sealed.closes_at.is_none() {
+        if !patient && sealed.linger_until <= now.mono && sealed.has_routes() {
             self.shared.counters.handover_hurried(1);
             tracing::warn!(%client, log = %fragment, "log segment closed before all absent nodes answered");
             return self.begin_closing(no, now);
@@ -437,7 +431,7 @@ impl Shard {
         let Some(no) = self.sealed_for(client, fragment, claim) else { return };
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let Some(sealed) = session.sealed_mut() else { return };
-        if !sealed.closed && !Mutation::DrainedWhenCaughtUp.is_on() {
+        if !sealed.is_closed() && !Mutation::DrainedWhenCaughtUp.is_on() {
             return;
         }
         let to = sealed.to;
@@ -527,7 +521,7 @@ impl Shard {
                 Refusal::Superseded { by: sealed.to }
             }
             // What was pulled has ended, and this was gathered since for an earlier owner. It will remind of itself.
-            Some(Ownership::Sealed(sealed)) if sealed.to < claim && sealed.closed => {
+            Some(Ownership::Sealed(sealed)) if sealed.to < claim && sealed.is_closed() => {
                 Refusal::Unknown
             }
             Some(Ownership::Sealed(_) | Ownership::Open) | None => Refusal::Busy,
@@ -619,5 +613,5 @@ fn chunk_after(session: &Session, after: Cursor) -> (Vec<TransferEntry>, bool) {
 /// Whether a segment still waits for this very flush.
 fn waits_for(log: Option<&Session>, (owner, head, _): (NodeKey, RouteHead, SessionNo)) -> bool {
     let Some(Ownership::Sealed(sealed)) = log.map(|log| &log.ownership) else { return false };
-    sealed.flushing && sealed.to.node == owner && sealed.routed == Some(head)
+    sealed.to.node == owner && sealed.state.is_flushing(head)
 }

@@ -494,21 +494,9 @@ impl Shard {
             }
             SessionState::Sealed { to, sealed_at } => {
                 session.will_due = Due::NEVER;
-                session.ownership = Ownership::Sealed(Box::new(Sealed {
-                    to,
-                    at: sealed_at,
-                    routed: None,
-                    flushing: false,
-                    linger_until: now.mono + self.config.handover_linger,
-                    // No route leads to what was gathered.
-                    closes_at: gathered.then_some(now.mono),
-                    closed: gathered,
-                    nudged: false,
-                    earlier: None,
-                    unvouched: false,
-                    // What was gathered is all there is, and can be given.
-                    given: gathered.then(OrderKey::default),
-                }));
+                let sealed = Sealed::new(to, sealed_at, now.mono + self.config.handover_linger);
+                session.ownership =
+                    Ownership::Sealed(Box::new(if gathered { sealed.recovered() } else { sealed }));
                 session.moving.remind_at(now.mono);
                 self.sealed.insert((record.client, record.claim), no);
             }

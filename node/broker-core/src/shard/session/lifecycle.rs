@@ -13,16 +13,12 @@ use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::connection::Phase;
 use crate::shard::queue::cleanup::Cleanup;
 use crate::shard::session::records::Stored;
-use crate::shard::session::{Ownership, Sealed, Session};
+use crate::shard::session::{Ownership, Session};
 use crate::shard::turn::deadline::Due;
 use crate::shard::{Shard, Timer};
 
 /// "If the Session Expiry Interval is 0xFFFFFFFF, the Session does not expire." (3.14.2.2.2)
 const NEVER_EXPIRES: u32 = u32::MAX;
-
-/// How long after a session's routes went a delivery planned before may still be under way between
-/// the threads of this node.
-const CLOSING: Duration = Duration::from_secs(1);
 
 impl Shard {
     /// Makes sure that the session's timer fires no later than its next deadline.
@@ -278,42 +274,6 @@ impl Shard {
         self.arm(no);
     }
 
-    /// Asks whether the routes of a log on its way out may go, and lets the log go after them.
-    fn seal_timeout(&mut self, no: SessionNo, now: Now) {
-        let Some(session) = self.sessions.get_mut(&no) else { return };
-        let Some(sealed) = session.sealed_mut() else { return };
-        let Sealed { to, closes_at, routed, flushing, linger_until, closed, .. } = *sealed;
-        match (closes_at, routed) {
-            (None, Some(head)) if linger_until <= now.mono && !flushing => {
-                sealed.flushing = true;
-                self.ask_for_flush(no, to.node, head);
-            }
-            (Some(at), _) if at <= now.mono && !closed => {
-                sealed.closed = true;
-                sealed.nudged = false;
-                self.nudge(no);
-            }
-            (Some(_) | None, _) => {}
-        }
-    }
-
-    /// Takes the routes of a log on its way out away; what is under way between the threads of this
-    /// node may still arrive.
-    pub(in crate::shard) fn begin_closing(&mut self, no: SessionNo, now: Now) {
-        let Some(session) = self.sessions.get_mut(&no) else { return };
-        let filters: Vec<_> = session.subscriptions.keys().cloned().collect();
-        let Some(sealed) = session.sealed_mut().filter(|sealed| sealed.closes_at.is_none()) else {
-            return;
-        };
-        sealed.closes_at = Some(now.mono + CLOSING);
-        for filter in filters {
-            self.unroute(no, StreamTag::CONTROL, &filter);
-        }
-        // A message may wait there for this log to come as far.
-        self.nudge(no);
-        self.arm(no);
-    }
-
     /// A session that came back gets what comes to this node itself: logs that it left here before need
     /// no routes any more, or each message would go through every one of them. The last of them gets what
     /// was published before others knew that the session is back; the others are closed.
@@ -326,7 +286,7 @@ impl Shard {
             self.sessions.get(log).is_some_and(|log| {
                 // What was gathered of another node's log is closed from the start, and takes nothing that is late.
                 let is_closed =
-                    matches!(&log.ownership, Ownership::Sealed(sealed) if sealed.closed);
+                    matches!(&log.ownership, Ownership::Sealed(sealed) if sealed.is_closed());
                 !is_closed
                     && log
                         .subscriptions
@@ -345,7 +305,7 @@ impl Shard {
         let was_owed =
             |log: &&mut Session| !due.is_empty() || log.subscriptions.keys().next().is_some();
         let sealed = self.sessions.get_mut(&last).filter(was_owed).and_then(|log| log.sealed_mut());
-        if sealed.is_some_and(|sealed| sealed.closes_at.is_none()) {
+        if sealed.is_some_and(|sealed| sealed.has_routes()) {
             self.shared.arrivals.leave_to(no, last);
         }
         let filters: Vec<_> = self

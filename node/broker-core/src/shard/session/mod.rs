@@ -35,7 +35,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
-use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::handover::Cursor;
 use verge_model::{Claim, ClientKey, MessageId, Millis, Now, UnixMillis};
 use verge_mqtt_proto::session::{Inbound, OrderKey, OutboundLimits, StreamTag};
@@ -46,6 +45,7 @@ use verge_storage::record::{SessionRecord, SessionState};
 
 use crate::shard::api::{ConnId, SessionNo, ShardConfig};
 use crate::shard::connection::streams::session::SessionStreams;
+pub(crate) use crate::shard::handover::sealed::Sealed;
 use crate::shard::handover::state::Moving;
 use crate::shard::offline::evict::Leave;
 use crate::shard::registry::update::Replica;
@@ -71,33 +71,6 @@ pub(crate) enum Ownership {
     Open,
     /// The owner of a greater claim; the log is kept until that owner has it. Boxed: few are.
     Sealed(Box<Sealed>),
-}
-
-/// A log on its way out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Sealed {
-    /// The claim it was sealed for.
-    pub(crate) to: Claim,
-    /// Another node's claim that it was sealed for before. That node may have served the client from it.
-    pub(crate) earlier: Option<Claim>,
-    /// When, for the session's expiry.
-    pub(crate) at: UnixMillis,
-    /// From which of the new owner's routes on its filters are among them, once it said so.
-    pub(crate) routed: Option<RouteHead>,
-    /// Whether the hub was asked to say when what was planned without them has arrived.
-    pub(crate) flushing: bool,
-    /// When this node's routes may go, at the earliest.
-    pub(crate) linger_until: Millis,
-    /// Set once they went: nothing can arrive after it.
-    pub(crate) closes_at: Option<Millis>,
-    /// Whether nothing can arrive any more.
-    pub(crate) closed: bool,
-    /// Whether the new owner was told of what came since its last pull.
-    pub(crate) nudged: bool,
-    /// Whether its packet ids stand for messages that this node has alone, under `strict`.
-    pub(crate) unvouched: bool,
-    /// Up to where a new owner was given it; unknown in a node's next incarnation until it asks.
-    pub(crate) given: Option<OrderKey>,
 }
 
 /// A session.
@@ -351,12 +324,7 @@ impl Session {
         let imports = self.moving.imports_due().filter(|_| !self.is_sealed());
         let sealed = match &self.ownership {
             Ownership::Open => None,
-            Ownership::Sealed(sealed) => match **sealed {
-                Sealed { closed: true, .. } => None,
-                Sealed { closes_at: Some(at), .. } => Some(at),
-                Sealed { routed: Some(_), flushing: false, linger_until, .. } => Some(linger_until),
-                Sealed { .. } => None,
-            },
+            Ownership::Sealed(sealed) => sealed.poll_timeout(),
         };
         let pending = self.pending.as_ref().map(|pending| pending.deadline);
         let put = self.entry.as_ref().and_then(|replica| replica.due());
