@@ -178,11 +178,18 @@ conformance: test-programs ## What the standard says, whole, over each transport
 quick: ## The cores' tests, in seconds, without RocksDB.
 	$(CARGO) test -p verge-access -p verge-rules -p verge-v2x -p verge-functions -p verge-things -p verge-files -p verge-queues -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
 
+.PHONY: test-released
+# The commit of the previous release.
+RELEASED := 098d7d9
+test-released: test-programs ## The previous release in one mesh with these programs, and an upgrade from it. Builds that release once. VERGE_RELEASED_ONLY=1 runs it alone.
+	@CARGO="$(CARGO)" $(STEP) "released programs" 0 tests/released/build.sh $(RELEASED) $(TOOLS)
+	@$(STEP) "mesh with the release" 1800 tests/released/run.sh $(RELEASED) $(TOOLS)/released/$(RELEASED) $(DIRS)
+
 .PHONY: interop
 INTEROP := $(abspath $(TARGET))/interop
 KEYCLOAK := 26.5.6
 KEYCLOAK_ARCHIVE := $(INTEROP)/keycloak-quarkus-dist-$(KEYCLOAK).tar.gz
-interop: test-programs ## Tests with real servers and tools: S3, MongoDB, Keycloak, a Kafka cluster, a function in Rust, packages, image, Compose file, Helm chart. Needs root and micromamba.
+interop: test-programs ## Tests with real servers and tools: S3, MongoDB, Keycloak, a Kafka cluster, a function in Rust, packages, image, Compose file, Helm chart, the previous release. Needs root and micromamba.
 	@command -v micromamba >/dev/null || { echo "make interop needs micromamba on PATH"; exit 2; }
 	@deploy/install-packages.sh $(INTEROP_PACKAGES)
 	test -x $(INTEROP)/bin/weed -a -x $(INTEROP)/bin/mongod || micromamba create -q -y -p $(INTEROP) -c conda-forge seaweedfs mongodb
@@ -195,6 +202,7 @@ interop: test-programs ## Tests with real servers and tools: S3, MongoDB, Keyclo
 	tests/deploy/container.sh $(DIRS)
 	tests/deploy/helm.sh $(DIRS)
 	tests/interop/run.sh $(DIRS)
+	@$(MAKE) --no-print-directory --assume-old=test-programs test-released
 
 .PHONY: soak-once
 soak-once: build test-deps ## The large and the timed tests, one at a time, and a whole round of the simulation.

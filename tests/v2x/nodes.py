@@ -84,14 +84,25 @@ class Node:
 class Client:
     """A connected client. MQTT 5.0, unless `version` says otherwise."""
 
-    def __init__(self, node, name, version=mqtt.MQTTv5, persistent=False, user_properties=()):
+    def __init__(
+        self,
+        node,
+        name,
+        version=mqtt.MQTTv5,
+        persistent=False,
+        user_properties=(),
+        password=None,
+        will=None,
+    ):
         self.name, self.is_v5 = name, version == mqtt.MQTTv5
         self.changed = threading.Condition()
         self.inbox, self.markers, self.answers = [], set(), {}
         self.paho = mqtt.Client(
             mqtt.CallbackAPIVersion.VERSION2, name, protocol=version, reconnect_on_failure=False
         )
-        self.paho.username_pw_set(name)
+        self.paho.username_pw_set(name, password)
+        if will:
+            self.paho.will_set(*will, qos=1)
         self.paho.on_connect = lambda _c, _u, flags, code, _p: self.note("CONNACK", (flags, code))
         self.paho.on_disconnect = lambda _c, _u, _f, *answer: self.note("DISCONNECT", answer)
         self.paho.on_subscribe = lambda _c, _u, mid, codes, _p: self.note(mid, codes[0])
