@@ -22,6 +22,7 @@ mod election;
 pub mod enrol;
 mod event;
 mod frame;
+mod handshake_checks;
 mod identity;
 mod lanes;
 mod links;

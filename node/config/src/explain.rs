@@ -5,7 +5,7 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use super::keys::{KEYS, Kind, has_field, meaning};
-use super::load::{self, Loaded};
+use super::load::{self};
 use super::sections::Config;
 use super::security::{BackendKind, backend_keys};
 use crate::configuration::Configuration;

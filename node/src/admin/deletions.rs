@@ -1,8 +1,6 @@
 //! Deletes a session, a subscription or a retained message.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::Extension;
 use axum::extract::{Path, Query as UrlQuery, State};

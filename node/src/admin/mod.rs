@@ -49,7 +49,7 @@ use axum::{Json, Router};
 use tokio::sync::{oneshot, watch};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use verge_broker_core::shard::api::{Answer, HubMail, Mail, Query, ShardCounts};
+use verge_broker_core::shard::api::{Answer, Mail, Query, ShardCounts};
 use verge_broker_core::shared::NodeShared;
 use verge_service::access::settings::Settings;
 use verge_service::admin::guard::Guard;

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use verge_config::Config;
-use verge_mesh_proto::settings::Setting;
 use verge_service::backup::manifest::MANIFEST;
 use verge_storage::internal::meta;
 use verge_storage::key::{Key as _, MetaKey};

@@ -9,14 +9,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use verge_broker_core::internal::ThingTurn;
 use verge_broker_core::shared::NodeShared;
-use verge_broker_core::things::{ThingDriver, ThingMail, ThingSettings};
+use verge_broker_core::things::{ThingDriver, ThingSettings};
 use verge_config::Config;
 use verge_mesh_proto::settings::Setting;
 use verge_runtime::clock::Clock;
 use verge_storage::StoreError;
 
 use crate::alarm::Alarm;
-use crate::mailbox::shard::{Mailboxes, ShardMail};
+use crate::mailbox::shard::Mailboxes;
 
 /// How soon the thread notices a shutdown.
 const WAIT_MAX: Duration = Duration::from_millis(250);

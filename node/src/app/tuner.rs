@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use verge_access::password::Authn;
 use verge_broker_core::internal::{OutputLimits, ToShard};
-use verge_broker_core::shard::api::{Command, Mail, Query, ShardIndex};
+use verge_broker_core::shard::api::ShardIndex;
 use verge_broker_core::shared::NodeShared;
+use verge_config::ConfigError;
 use verge_config::internal::Configuration;
-use verge_config::{Config, ConfigError};
 use verge_service::fleet::Fleet;
 use verge_service::telemetry::Level;
 
 use super::{extensions, settings};
-use crate::mailbox::shard::{Mailboxes, ShardMail};
+use crate::mailbox::shard::Mailboxes;
 use crate::reload::Tuner;
 
 #[derive(Clone)]

@@ -26,15 +26,12 @@ mod table;
 mod warnings;
 
 use std::future::Future;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
 use verge_config::Config;
 use verge_model::feature::MissingFeature;
 pub use verge_runtime::command::{EXIT_FAILED, EXIT_SETUP, Failure};
 pub use verge_service::manual;
-use verge_tools::{bench, demo};
 
 pub use self::check::check;
 pub use self::program::main;

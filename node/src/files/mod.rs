@@ -24,13 +24,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
-use verge_broker_core::hub::ChannelSink;
 use verge_broker_core::internal::{FileHost, ToHub};
 use verge_broker_core::shared::NodeShared;
 use verge_config::Config;
 use verge_files::{Chunk, Digest, Files, Job, Manifest, Output, SETTING_PREFIX};
+use verge_mesh_proto::Channel;
 use verge_mesh_proto::settings::Setting;
-use verge_mesh_proto::{Channel, ChannelEvent};
 use verge_model::{Millis, NodeId, Role};
 use verge_runtime::clock::Clock;
 

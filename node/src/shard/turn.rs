@@ -62,7 +62,6 @@ use crate::access::users::PasswordThreads;
 use crate::listener::transport::Transport;
 use crate::listener::{self, Arrival};
 use crate::mailbox::Piece;
-use crate::mailbox::hub::HubItem;
 use crate::mailbox::hub::HubPiece;
 use crate::mailbox::shard::ShardPiece;
 use crate::mailbox::shard::{Completion, Mailboxes, ShardMail};

@@ -9,16 +9,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ProducesTickets, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
+use rustls::{DistinguishedName, ServerConfig};
 use verge_config::sections::{ClientCertificate, TlsSection};
 use verge_mesh::pem::expiry::Expiry;
-use verge_mesh::pem::version1::Version1;
 use verge_mesh::pem::{completed, read_certs};
 use verge_mesh::revocation::Revocation;
 
@@ -250,35 +248,7 @@ impl ClientCertVerifier for Live {
         }
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        match Version1::parse(cert) {
-            Some(cert) => cert.verify_tls12_signature(message, signed, algorithms),
-            None => verify_tls12_signature(message, cert, signed, algorithms),
-        }
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        match Version1::parse(cert) {
-            Some(cert) => cert.verify_tls13_signature(message, signed, algorithms),
-            None => verify_tls13_signature(message, cert, signed, algorithms),
-        }
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
+    verge_mesh::handshake_checks!(with provider.signature_verification_algorithms);
 }
 
 #[cfg(test)]

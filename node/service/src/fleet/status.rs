@@ -7,7 +7,6 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use verge_config::Config;
 use verge_config::internal::Configuration;
 use verge_mesh::enrol::fingerprint;
 use verge_mesh::pem::expiry::Expiry;
