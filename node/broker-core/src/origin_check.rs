@@ -29,22 +29,22 @@ pub(crate) fn forwarded(
     now: Now,
 ) -> Accepted {
     let (grants, topic, is_own) = (&shared.grants, message.topic.as_str(), message.id.node == from);
-    let what = match () {
-        () if !is_own && grants.is_regional(from) => return Accepted::All,
+    let is_accepted = match () {
+        () if !is_own && grants.is_regional(from) => true,
         () if !is_own && !targets.plain && !targets.groups.is_empty() => {
             return if grants.is_enforced() { Accepted::ForGroups } else { Accepted::All };
         }
-        () if !is_own && !message.id.is_will() => "it published as another node",
-        () if !is_own
-            && grants.has_topic(message.id.node, topic)
-            && mesh.lacked_regional_node(now.mono) =>
-        {
-            return Accepted::All;
+        () if !is_own && !message.id.is_will() => {
+            !refuses(shared, from, "it published as another node", topic)
         }
-        () if accepts_own(shared, from, message, now.wall) => return Accepted::All,
-        () => return Accepted::Nothing,
+        () => {
+            !is_own
+                && grants.has_topic(message.id.node, topic)
+                && mesh.lacked_regional_node(now.mono)
+                || accepts_own(shared, from, message, now.wall)
+        }
     };
-    if refuses(shared, from, what, topic) { Accepted::Nothing } else { Accepted::All }
+    if is_accepted { Accepted::All } else { Accepted::Nothing }
 }
 
 /// Whether a message is taken for which its sender answers.

@@ -190,12 +190,20 @@ impl Shard {
             QoS::ExactlyOnce => AckKind::Pubrec,
         };
         let Some(packet_id) = publish.packet_id else { return };
-        let reason = ReasonCode::PayloadFormatInvalid;
-        if self.turn.is_order_held(via.conn) {
-            // Acknowledgements keep the order of their PUBLISH packets. [MQTT-4.6.0-2]
-            self.turn.when_durable(Effect::Acknowledge { via, kind, packet_id, reason });
-        } else {
-            self.acknowledge(via, kind, packet_id, reason);
+        self.acknowledge_in_order(via, kind, packet_id, ReasonCode::PayloadFormatInvalid);
+    }
+
+    /// Acknowledgements keep the order of their PUBLISH packets. [MQTT-4.6.0-2]
+    pub(in crate::shard) fn acknowledge_in_order(
+        &mut self,
+        via: Via,
+        kind: AckKind,
+        packet_id: PacketId,
+        reason: ReasonCode,
+    ) {
+        match self.turn.is_order_held(via.conn) {
+            true => self.turn.when_durable(Effect::Acknowledge { via, kind, packet_id, reason }),
+            false => self.acknowledge(via, kind, packet_id, reason),
         }
     }
 }

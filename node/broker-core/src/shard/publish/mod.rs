@@ -534,21 +534,12 @@ impl Shard {
         else {
             return true;
         };
-        match session.received(via.stream, packet_id, publish.dup) {
-            Receipt::Fresh => false,
-            Receipt::Again => {
-                let kind = AckKind::Pubrec;
-                let reason = ReasonCode::Success;
-                if self.turn.is_order_held(via.conn) {
-                    // The first one may be among what waits.
-                    let effect = Effect::Acknowledge { via, kind, packet_id, reason };
-                    self.turn.when_durable(effect);
-                } else {
-                    self.acknowledge(via, kind, packet_id, reason);
-                }
-                true
-            }
+        let is_repeated =
+            matches!(session.received(via.stream, packet_id, publish.dup), Receipt::Again);
+        if is_repeated {
+            self.acknowledge_in_order(via, AckKind::Pubrec, packet_id, ReasonCode::Success);
         }
+        is_repeated
     }
 
     /// PUBREL. PUBCOMP lets the client use the id again, so it waits until the id is forgotten on
