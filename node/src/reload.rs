@@ -26,8 +26,7 @@ use verge_service::fleet::{Cause, Fleet};
 use verge_service::mesh::links::{IdentitySetupError, identity_anew};
 
 use crate::files::FileService;
-use crate::listener::Opening;
-use crate::listener::{Doorman, ListenError, Listener};
+use crate::listener::{Doorman, ListenError, Listener, Opening};
 use crate::tls::live::{Live, Material};
 
 /// Listeners that wait for their shard's thread to serve them; far more than a node has.

@@ -2,17 +2,15 @@
 //! ledger, counters and topic rules.
 
 use std::fmt;
-use std::sync::Arc;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashSet;
 use verge_access::failures::Failures;
 use verge_model::{Class, ClientKey, Hlc, Incarnation, MessageId, NodeKey, Now, UnixMillis};
-use verge_mqtt_proto::QoS;
-use verge_mqtt_proto::TopicName;
 use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::{QoS, TopicName};
 use verge_storage::{Health, MemoryStore, Store};
 
 use crate::arrivals::Arrivals;

@@ -8,8 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use verge_broker_types::options::Copying;
-use verge_broker_types::options::{TakeoverWill, Unreachable};
+use verge_broker_types::options::{Copying, TakeoverWill, Unreachable};
 use verge_broker_types::queue::QueuePolicy;
 use verge_broker_types::scope::Scope;
 use verge_model::wire::Scheme;

@@ -9,8 +9,7 @@ use verge_broker_core::shard::api::{Mail, ShardIndex};
 use verge_model::Millis;
 
 use crate::mailbox::Piece;
-use crate::mailbox::shard::ShardPiece;
-use crate::mailbox::shard::{ShardMail, ShardMailbox};
+use crate::mailbox::shard::{ShardMail, ShardMailbox, ShardPiece};
 
 /// Mail that found no room, above which no more is made: only datagrams are taken from links, so that peers wait,
 /// and know that this node lives.

@@ -63,8 +63,7 @@ use crate::listener::transport::Transport;
 use crate::listener::{self, Arrival};
 use crate::mailbox::Piece;
 use crate::mailbox::hub::HubPiece;
-use crate::mailbox::shard::ShardPiece;
-use crate::mailbox::shard::{Completion, Mailboxes, ShardMail};
+use crate::mailbox::shard::{Completion, Mailboxes, ShardMail, ShardPiece};
 
 /// Rounds of one turn: what outputs cause is done in the same turn, within reason.
 const ROUNDS_MAX: usize = 16;

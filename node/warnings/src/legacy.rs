@@ -7,8 +7,7 @@
 //! | stamp | the reference time, unless that is in the future |
 //! | extent, expiry | the area, and the end of the validity |
 
-use verge_broker_types::message::message_to_record;
-use verge_broker_types::message::property;
+use verge_broker_types::message::{message_to_record, property};
 use verge_model::{Circle, Extent, Hlc, Reach, UnixMillis};
 use verge_mqtt_proto::TopicName;
 use verge_mqtt_proto::message::Message;

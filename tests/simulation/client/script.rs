@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use verge_mqtt_proto::ReasonCode;
-use verge_mqtt_proto::{Packet, Publish, QoS};
+use verge_mqtt_proto::{Packet, Publish, QoS, ReasonCode};
 
 use super::{Client, UNDER_WAY_MAX, id_of};
 

@@ -8,13 +8,11 @@ use parking_lot::Mutex;
 use verge_broker_core::internal::{FileHost, ToHub};
 use verge_files::{CHUNK_BYTES, Digest, Files, Indexer, Manifest, MemoryDisk, Output};
 use verge_mesh_proto::Channel;
-use verge_model::Now;
-use verge_model::{Millis, NodeKey, Role, UnixMillis};
+use verge_model::{Millis, NodeKey, Now, Role, UnixMillis};
 
 use crate::plan::Plan;
 use crate::world::node::Process;
-use crate::world::{Act, MS};
-use crate::world::{SECOND, World};
+use crate::world::{Act, MS, SECOND, World};
 
 const CHUNKS: u32 = 4;
 

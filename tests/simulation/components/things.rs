@@ -13,8 +13,7 @@ use verge_broker_core::internal::ToShard;
 use verge_broker_core::shared::NodeShared;
 use verge_broker_core::things::{ThingDriver, ThingSettings};
 use verge_mesh_proto::settings::Setting;
-use verge_model::Role;
-use verge_model::{Now, UnixMillis};
+use verge_model::{Now, Role, UnixMillis};
 use verge_storage::internal::meta;
 use verge_things::{Operation, Request};
 

@@ -4,8 +4,9 @@ use bytes::Bytes;
 use rand::RngExt as _;
 use verge_broker_core::hub::HubOutput;
 use verge_broker_core::internal::{HubAction, ShardAction, ToHub};
-use verge_broker_core::shard::api::Admission;
-use verge_broker_core::shard::api::{ConnId, ConnectionInfo, HubMail, Mail, Output, Ticket};
+use verge_broker_core::shard::api::{
+    Admission, ConnId, ConnectionInfo, HubMail, Mail, Output, Ticket,
+};
 use verge_mesh_proto::handover::{Body, HandoverFrame};
 use verge_mesh_proto::wire::may_be_left_out;
 use verge_model::{NodeKey, Now};

@@ -5,8 +5,7 @@ use verge_model::NodeKey;
 
 use super::MeshCore;
 use crate::output::{Lane, LinkKind};
-use crate::wire::Features;
-use crate::wire::LinkFrame;
+use crate::wire::{Features, LinkFrame};
 
 /// A component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,8 +8,7 @@ use verge_model::{MessageId, NodeKey, Now};
 use super::MeshCore;
 use crate::config::NodeInfo;
 use crate::output::{Lane, LinkKind, Output};
-use crate::wire::LinkFrame;
-use crate::wire::{Frame, WillsFrame};
+use crate::wire::{Frame, LinkFrame, WillsFrame};
 
 impl MeshCore {
     /// A frame arrived on a lane.

@@ -11,8 +11,7 @@ use verge_model::{Millis, NodeKey, Now, Role};
 use super::MeshCore;
 use crate::grants::{GRANT_PREFIX, Grants, Violation};
 use crate::output::{Lane, LinkKind, Output};
-use crate::wire::LinkFrame;
-use crate::wire::{Departure, WillsFrame};
+use crate::wire::{Departure, LinkFrame, WillsFrame};
 use crate::{MemberState, NodeInfo};
 
 /// How long after a regional node's return the Wills of its absence may still arrive.

@@ -5,8 +5,7 @@ use verge_model::NodeKey;
 
 use super::MeshCore;
 use crate::output::Lane;
-use crate::wire::Features;
-use crate::wire::LinkFrame;
+use crate::wire::{Features, LinkFrame};
 
 impl MeshCore {
     /// Whether a peer has said that it reads these frames.

@@ -32,9 +32,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use verge_mesh_proto::Ticket as CoreTicket;
 use verge_mesh_proto::settings::Setting;
-use verge_mesh_proto::{Lane, LinkKind, MeshCore};
+use verge_mesh_proto::{Lane, LinkKind, MeshCore, Ticket as CoreTicket};
 use verge_model::{Class, ClientKey, MessageId, Millis, Mutation, NodeId, NodeKey, Now};
 use verge_mqtt_proto::topic::share::SHARE_PREFIX;
 use verge_storage::{Batch, LogKey, Promise, StoreError};

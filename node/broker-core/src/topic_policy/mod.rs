@@ -11,8 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use parking_lot::RwLock;
 use verge_broker_types::filter::overlap;
 pub use verge_broker_types::scope::Scope;
-use verge_model::Class;
-use verge_model::Mutation;
+use verge_model::{Class, Mutation};
 use verge_mqtt_proto::TopicFilter;
 use verge_storage::promise::Promise;
 

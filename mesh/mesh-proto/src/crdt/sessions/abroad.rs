@@ -11,15 +11,13 @@
 //! earlier version without cross-region sessions. While none of a region's is linked, lookups go to the
 //! roadside units that are replicas within that region.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
 use verge_model::{Claim, NodeKey};
 
 use super::entry::RegistryEntry;
-use super::homes::rank;
-use super::homes::{Candidate, Homes};
+use super::homes::{Candidate, Homes, rank};
 use crate::limits::HOMES;
 use crate::regions::BEYOND;
 

@@ -31,7 +31,6 @@ use verge_storage::key::LANE_OWN;
 use crate::debts;
 use crate::drops::Dropped;
 use crate::ledger::{DropReason, Qos0Drop, Settled};
-use crate::shard::Shard;
 use crate::shard::api::{ConnId, Delivery, SessionNo};
 use crate::shard::connection::Conn;
 use crate::shard::connection::streams::acknowledges;
@@ -44,7 +43,7 @@ use crate::shard::session::Session;
 use crate::shard::subscribe::nearby;
 use crate::shard::turn::Effect;
 use crate::shard::turn::scheduler::Allowance;
-use crate::shard::workers;
+use crate::shard::{Shard, workers};
 use crate::shared::NodeShared;
 
 impl Shard {

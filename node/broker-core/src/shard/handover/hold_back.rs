@@ -1,8 +1,7 @@
 //! Delays a session's new messages, for a limited time, until its older log segments arrive
 //! ([`Session::hold`](crate::shard::session::Session::hold)).
 
-use verge_model::Now;
-use verge_model::{Claim, Mutation};
+use verge_model::{Claim, Mutation, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Hold, OrderKey};
 use verge_storage::key::LANE_IMPORTED;

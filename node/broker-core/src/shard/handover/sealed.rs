@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use verge_model::{Claim, ClientKey};
-use verge_model::{Millis, UnixMillis};
+use verge_model::{Claim, ClientKey, Millis, UnixMillis};
 use verge_mqtt_proto::session::OrderKey;
 
 use super::machine::{SealedEvent, SealedState};

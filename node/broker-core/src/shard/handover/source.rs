@@ -20,8 +20,7 @@ use verge_mqtt_proto::ReasonCode;
 use verge_mqtt_proto::session::{Entry, Hold, InflightState, OrderKey, Outbound};
 use verge_storage::key::LANE_OWN;
 
-use super::machine::MoveEvent;
-use super::machine::{SealedEvent, SealedState};
+use super::machine::{MoveEvent, SealedEvent, SealedState};
 use crate::debts;
 use crate::ledger::Settled;
 use crate::record::{message_to_record, will_to_record};
