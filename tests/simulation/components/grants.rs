@@ -36,7 +36,14 @@ pub(super) fn add_to(plan: &mut Plan, rng: &mut StdRng) -> usize {
         let text = (topic.to_owned(), payload.to_owned());
         plan.acts.push((rng.random_range(0..TROUBLE), Act::Say { client, text }));
     }
-    plan.clients[client].node
+    // The clients of a lost node go to the issuer, which no grant confines. The thief goes to the next one.
+    let stolen = plan.clients[client].node;
+    if let Some(&(at, _)) =
+        plan.acts.iter().find(|(_, act)| matches!(act, Act::Die { node } if *node == stolen))
+    {
+        plan.acts.push((at, Act::Roam { client, to: (stolen + 2) % plan.nodes, polite: false }));
+    }
+    stolen
 }
 
 /// The node at which the operator decommissions another, which a unit may do only as an issuer.
