@@ -66,14 +66,18 @@ fn is_stopped(origin: Origin, policy: Policy) -> bool {
 
 #[test]
 fn security_every_origin_meets_its_policies() {
-    let outcome = Origin::try_each(|origin| {
+    let mut wrong = Vec::new();
+    let Ok(()) = Origin::try_each::<std::convert::Infallible>(|origin| {
         assert!(Case::new(None).delivers(origin), "{origin:?} without a policy");
         Policy::try_each(|policy| {
             let is_delivered = Case::new(Some(policy)).delivers(origin);
-            if is_delivered == is_stopped(origin, policy) { Err((origin, policy)) } else { Ok(()) }
+            if is_delivered == is_stopped(origin, policy) {
+                wrong.push((origin, policy));
+            }
+            Ok(())
         })
     });
-    assert_eq!(outcome, Ok(()));
+    assert_eq!(wrong, []);
 }
 
 #[test]
@@ -264,6 +268,7 @@ fn log_in(bed: &mut Bed, who: &Who, login: Login, mountpoint: Option<&str>) -> C
 fn configure(mut shared: NodeShared) -> NodeShared {
     let required = vec![TopicFilter::parse("signed").unwrap()];
     shared.extensions.v2x.signed = SignedTopics::new(Vec::new(), required);
+    shared.extensions.delayed = crate::extension::DelayedBounds::new(100, 100_000);
     let mut quota = RealmQuota::default();
     (quota.name, quota.queued_bytes_max) = ("small".into(), 1);
     let shared = Arc::new(shared.with_realms(Realms::with(&[quota])));
