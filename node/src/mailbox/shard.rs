@@ -70,7 +70,7 @@ mod tests {
         let mailboxes = Mailboxes { shards: [ShardMailbox::new(8)].into(), hub: <_>::default() };
         mailboxes.relay_through(&shared);
         let ((answer, answers), command) =
-            (mpsc::channel(), Command::EndSession(ClientKey::anonymous("car")));
+            (mpsc::sync_channel(1), Command::EndSession(ClientKey::anonymous("car")));
         mailboxes.shards[0].send(ToShard::Command(
             command.into(),
             Box::new(move |found| answer.send(found).unwrap()),
