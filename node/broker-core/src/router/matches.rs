@@ -162,11 +162,14 @@ impl Matches {
     }
 
     /// Lets the next member of each group have the next message.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn take_turns(&mut self, pressure: &Pressure) {
-        if self.turns.is_empty() {
-            return;
+        if !self.turns.is_empty() {
+            self.choose_members(pressure);
         }
+    }
+
+    fn choose_members(&mut self, pressure: &Pressure) {
         self.locals.truncate(self.plain);
         self.locals.extend(self.turns.iter().filter_map(|turns| turns.next(pressure)).cloned());
     }

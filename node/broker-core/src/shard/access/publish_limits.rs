@@ -56,9 +56,20 @@ impl Shard {
         publish: &InboundPublish<'_>,
         now: Now,
     ) -> bool {
+        self.conns.contains_key(&via.conn) && self.keeps_to_capabilities(via, publish, true, now)
+    }
+
+    /// The same, for a connection that was just looked up.
+    #[inline(always)]
+    pub(in crate::shard) fn keeps_to_capabilities(
+        &mut self,
+        via: Via,
+        publish: &InboundPublish<'_>,
+        may_have_meter: bool,
+        now: Now,
+    ) -> bool {
         let id = via.conn;
-        let Some(conn) = self.conns.get(&id) else { return false };
-        if conn.meter.is_some() && !self.is_within_rates(id, publish, now) {
+        if may_have_meter && !self.is_within_rates(id, publish, now) {
             return false;
         }
         if publish.retain && !self.config.terms.retain_available {

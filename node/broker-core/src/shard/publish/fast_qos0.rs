@@ -170,7 +170,7 @@ pub(super) fn publish_of<'a>(
 }
 
 /// Adds the identifiers of the subscriptions that matched; most have none.
-#[inline]
+#[inline(always)]
 pub(super) fn identify(publish: &mut Publish<'_>, found: &Match) {
     if !found.subscription_ids.is_empty() {
         publish.properties.subscription_ids.extend_from_slice(&found.subscription_ids);

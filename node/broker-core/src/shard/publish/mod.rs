@@ -143,8 +143,9 @@ impl Shard {
                 }
             }
         }
-        let has_limits = self.conns.get(&via.conn).is_some_and(|conn| conn.meter.is_some());
-        if self.is_within_capabilities(via, publish, now) {
+        if let Some(has_limits) = self.conns.get(&via.conn).map(|conn| conn.meter.is_some())
+            && self.keeps_to_capabilities(via, publish, has_limits, now)
+        {
             self.take_publish(via, no, publish, Intake { pressed, known, has_limits }, now);
         }
         true

@@ -103,6 +103,7 @@ impl Shard {
     }
 
     /// A session has another subscription, with this QoS, or one less.
+    #[inline(always)]
     pub(in crate::shard) fn event_subscription(
         &mut self,
         no: SessionNo,
@@ -117,7 +118,10 @@ impl Shard {
         }
         let kind = if qos.is_some() { EventKind::Subscribed } else { EventKind::Unsubscribed };
         let events = &self.shared.extensions.events;
-        let Some(session) = self.sessions.get(&no).filter(|_| events.is_on(kind)) else { return };
+        if !events.is_on(kind) {
+            return;
+        }
+        let Some(session) = self.sessions.get(&no) else { return };
         if session.conn.and_then(|id| self.conns.get(&id)).is_some_and(|conn| conn.is_of_api()) {
             return;
         }

@@ -227,7 +227,7 @@ impl Shard {
             Err(code) => return (code, None),
         };
         // "If a Non-shared subscription …" (3.3.1.3): a shared one never gets retained messages.
-        let wants = filter.share().is_none()
+        let wants = (!filter.as_str().starts_with('$') || filter.share().is_none())
             && match options.retain_handling {
                 RetainHandling::Send => true,
                 RetainHandling::SendIfNew => !existed,
