@@ -222,10 +222,7 @@ impl Things {
             self.paused_until = now.mono + FAILURE_PAUSE;
         }
         self.serve_due(now.mono);
-        for (key, peer) in &mut self.mesh.peers {
-            self.outputs
-                .extend(std::iter::from_fn(|| peer.next_watch()).map(|it| Output::Send(*key, it)));
-        }
+        self.send_watches();
         let tickets = self
             .step
             .answered
@@ -272,6 +269,8 @@ impl Things {
                 false => self.undeleted.extend(step.answered.into_iter().filter_map(|it| it.0.row)),
             }
             step.served.iter().for_each(|it| self.watches.close_if_unused(it, &mut self.mesh));
+            // Until a replica knows that a watch has ended, it leaves notifications to this node.
+            self.send_watches();
         } else {
             self.paused_until = now + FAILURE_PAUSE;
             self.watches.undo(step.answered.into_iter().map(|it| it.0), &step.fetched);
@@ -316,6 +315,13 @@ impl Things {
         }
         self.keep_up(now.mono)?;
         self.merge_pages()
+    }
+
+    fn send_watches(&mut self) {
+        for (key, peer) in &mut self.mesh.peers {
+            self.outputs
+                .extend(std::iter::from_fn(|| peer.next_watch()).map(|it| Output::Send(*key, it)));
+        }
     }
 
     fn send_pages(&mut self) -> bool {
