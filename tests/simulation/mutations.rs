@@ -82,7 +82,7 @@ const TWICE_AT_ONCE: u64 = ORDER + 1_300;
 /// What noticed it, and after how many seeds. That seed must pass without it.
 fn noticed(mutation: Mutation) -> Option<(u64, String)> {
     choose(Some(mutation));
-    let first = first_seed(mutation);
+    let first = crate::seeds::number("VERGE_SIM_FROM").unwrap_or(first_seed(mutation));
     (first..first + seeds()).find_map(|seed| {
         let plan = Plan::of(Family::of(seed), seed);
         let invariant = judge(&plan).invariant()?.to_owned();
