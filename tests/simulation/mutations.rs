@@ -30,12 +30,8 @@ fn first_seed(mutation: Mutation) -> u64 {
     let ways = [Mutation::StraightAtOnce, Mutation::LateCopiesTaken];
     let news =
         [Mutation::LateRoutesNotMadeUp, Mutation::MadeUpThoughSent, Mutation::AllLeftToOlderLogs];
-    let order = [
-        Mutation::TrailNotAwaited,
-        Mutation::CarriersNotAsked,
-        Mutation::AheadUntold,
-        Mutation::PublishersNotToldApart,
-    ];
+    let order =
+        [Mutation::TrailNotAwaited, Mutation::CarriersNotAsked, Mutation::PublishersNotToldApart];
     let stranded = [
         Mutation::UnseenSubscriptionsLost,
         Mutation::UnseenSessionDiscarded,
@@ -56,6 +52,9 @@ fn first_seed(mutation: Mutation) -> u64 {
         LEAVERS
     } else if order.contains(&mutation) {
         ORDER
+    } else if mutation == Mutation::AheadUntold {
+        // One seed in four thousand meets it.
+        ORDER + 4_050
     } else if mutation == Mutation::EarlierTrailsUntold {
         TWICE_AT_ONCE
     } else if [Mutation::BordersNotSwept, Mutation::CopiesCrossLate].contains(&mutation) {
