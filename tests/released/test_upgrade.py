@@ -39,9 +39,14 @@ class Upgrade(MixedTest):
         node.verge("backup", "--admin", node.admin, self.site.dir / f"{node.name}.backup")
         self.site.run_program(PROGRAMS[NEW] / "verge", "check", node.config)
         node.ctl("drain")
-        self.site.until("the vehicles are sent away", lambda: not any(it.node for it in cars))
-        self.traffic.move(dict.fromkeys(cars, neighbour))
-        self.assertEqual(self.site.servers[node.name].wait(DEADLINE_SECONDS), 0)
+        # It exits once it is drained, which the site would report as a failure.
+        process = self.site.servers.pop(node.name)
+        try:
+            self.site.until("the vehicles are sent away", lambda: not any(it.node for it in cars))
+            self.traffic.move(dict.fromkeys(cars, neighbour))
+        finally:
+            self.site.servers[node.name] = process
+        self.assertEqual(process.wait(DEADLINE_SECONDS), 0)
         node.stop()
         node.release = NEW
         node.start()
