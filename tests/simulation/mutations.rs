@@ -19,64 +19,34 @@ fn seeds() -> u64 {
     chosen.map_or(SEEDS, |text| text.parse().expect("a number"))
 }
 
-/// The first seed that can notice it.
+/// Where the search begins: at the families that can detect it, and for a rare one near a seed that does.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the first families detect most")]
 fn first_seed(mutation: Mutation) -> u64 {
-    let reach = [
-        Mutation::ReachNotTold,
-        Mutation::BegunGivenAgain,
-        Mutation::WaysOutliveLinks,
-        Mutation::CarriersTurnAtOnce,
-    ];
-    let ways = [Mutation::StraightAtOnce, Mutation::LateCopiesTaken];
-    let news =
-        [Mutation::LateRoutesNotMadeUp, Mutation::MadeUpThoughSent, Mutation::AllLeftToOlderLogs];
-    let order =
-        [Mutation::TrailNotAwaited, Mutation::CarriersNotAsked, Mutation::PublishersNotToldApart];
-    let stranded = [
-        Mutation::UnseenSubscriptionsLost,
-        Mutation::UnseenSessionDiscarded,
-        Mutation::ResumedUnderOldClaim,
-    ];
-    let power = [
-        Mutation::NumbersGivenAgain,
-        Mutation::TopicPromiseStaysBehind,
-        Mutation::CopiesDiverge,
-        Mutation::OwnersNotSynced,
-        Mutation::PacketIdsNotSynced,
-    ];
-    if power.contains(&mutation) {
-        BROWNOUTS
-    } else if stranded.contains(&mutation) {
-        STRANDED
-    } else if mutation == Mutation::GroupNotLeft {
-        LEAVERS
-    } else if order.contains(&mutation) {
-        ORDER
-    } else if mutation == Mutation::AheadUntold {
-        // One seed in four thousand meets it.
-        ORDER + 4_050
-    } else if mutation == Mutation::EarlierTrailsUntold {
-        TWICE_AT_ONCE
-    } else if [Mutation::BordersNotSwept, Mutation::CopiesCrossLate].contains(&mutation) {
-        JAMS
-    } else if mutation == Mutation::UnservedOwnerDecides {
-        // One in a thousand meets it.
-        RUSH + 950
-    } else if news.contains(&mutation) {
-        NEWS
-    } else if ways.contains(&mutation) {
-        FETCHED
-    } else if reach.contains(&mutation) {
-        REACH
-    } else if mutation.is_of_copies() {
-        COPIES
-    } else {
-        0
+    use Mutation as M;
+    match mutation {
+        M::ClaimNotRegistered => 1_060,
+        M::NumbersGivenAgain | M::CopiesDiverge | M::PacketIdsNotSynced => BROWNOUTS,
+        M::TopicPromiseStaysBehind => BROWNOUTS + 100,
+        M::OwnersNotSynced => BROWNOUTS + 160,
+        M::UnseenSubscriptionsLost | M::ResumedUnderOldClaim => STRANDED,
+        M::UnseenSessionDiscarded => STRANDED + 240,
+        M::GroupNotLeft => LEAVERS,
+        M::TrailNotAwaited | M::CarriersNotAsked | M::PublishersNotToldApart => ORDER,
+        M::EarlierTrailsUntold => ORDER + 1_680,
+        M::AheadUntold => ORDER + 4_050,
+        M::BordersNotSwept => JAMS + 30,
+        M::CopiesCrossLate => JAMS + 715,
+        M::UnservedOwnerDecides => RUSH + 990,
+        M::LateRoutesNotMadeUp | M::AllLeftToOlderLogs => NEWS,
+        M::MadeUpThoughSent => NEWS + 200,
+        M::StraightAtOnce | M::LateCopiesTaken => FETCHED,
+        M::BegunGivenAgain | M::WaysOutliveLinks => REACH,
+        M::ReachNotTold => REACH + 210,
+        M::CarriersTurnAtOnce => REACH + 275,
+        _ if mutation.is_of_copies() => COPIES,
+        _ => 0,
     }
 }
-
-/// Before the first seed in which a publisher moves twice while one way stands still.
-const TWICE_AT_ONCE: u64 = ORDER + 1_300;
 
 /// What noticed it, and after how many seeds. That seed must pass without it.
 fn noticed(mutation: Mutation) -> Option<(u64, String)> {
