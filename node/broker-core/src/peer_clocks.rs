@@ -1,6 +1,7 @@
 //! The wall clocks of other nodes. The hub writes them; it and the shards translate times by them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use verge_model::clock_skips::ClockSkips;
@@ -50,6 +51,15 @@ impl PeerClocks {
         self.0.read().get(&node).map(|clock| clock.offset)
     }
 
+    /// By how much this node's clock is ahead of most clocks that it knows, its own included.
+    pub(crate) fn lead(&self) -> Duration {
+        let mut offsets = Vec::from_iter(self.0.read().values().map(|it| it.offset).chain([0]));
+        let middle = offsets.len() / 2;
+        let (_, median, _) = offsets.select_nth_unstable(middle);
+        let lead = (*median).min(0).unsigned_abs();
+        Duration::from_millis(if lead > OFFSET_WARNED { lead } else { 0 })
+    }
+
     /// Translates a time on the clock of `node` to this node's, so that as much time remains until it.
     /// Clocks that agree within [`HLC_AHEAD_MAX`] count as one.
     pub(crate) fn translate(&self, time: &mut Option<UnixMillis>, node: NodeKey, now: Now) {
@@ -92,6 +102,17 @@ mod tests {
         assert_eq!(translated(441_000, Now { wall: UnixMillis(0), ..NOW }), Some(60_000));
         clocks.set(PEER, 499_700, <_>::default(), NOW);
         assert_eq!(translated(441_000, NOW), Some(441_000), "the clocks agree");
+    }
+
+    #[test]
+    fn a_clock_is_ahead_only_if_most_are_behind_it() {
+        let clocks = PeerClocks::default();
+        let leads =
+            [(2, 0), (3, 400_000), (4, 400_000), (5, 500_000), (6, 900_000)].map(|(peer, base)| {
+                clocks.set(NodeKey(peer), base, <_>::default(), NOW);
+                clocks.lead().as_secs()
+            });
+        assert_eq!(leads, [0, 100, 100, 100, 0]);
     }
 
     #[test]

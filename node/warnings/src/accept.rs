@@ -178,14 +178,21 @@ impl Warnings {
             (
                 Key::of_action(namespace, it.originating_station_id, it.sequence_number),
                 Rank { time, is_end: it.termination.is_some(), renewed: 0 },
-                Some(it.detection_time.min(now.0) + u64::from(it.validity_secs) * 1_000),
+                Some(
+                    self.local_time(it.detection_time).min(now)
+                        + Duration::from_secs(it.validity_secs.into()),
+                ),
             )
         } else {
             let (site, subject) = (decoded.site.as_ref()?, Subject::of(decoded.summary.kind)?);
             let key;
             (key, area) = sites::locate(&table, (namespace, subject), site, decoded);
             let time = site.stamp.unwrap_or(0);
-            (key, Rank { time, is_end: site.is_end, renewed: now.0 }, site.valid_to)
+            (
+                key,
+                Rank { time, is_end: site.is_end, renewed: now.0 },
+                site.valid_to.map(|it| self.local_time(it)),
+            )
         };
         let (id, site) = (key.id(), decoded.site.as_ref());
         let known = table.record(id).filter(|it| now < it.until);
@@ -202,7 +209,7 @@ impl Warnings {
             content: site.map_or(0, |it| it.content),
             area,
             concerned: cover(area, earlier),
-            valid_until: valid_until.map(UnixMillis),
+            valid_until,
             intersections: mapped
                 .flat_map(|(it, at)| sites::names(it, decoded).map(|name| (name, at)))
                 .collect(),

@@ -40,6 +40,7 @@ mod view;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use verge_model::{NodeKey, Now, Reach, UnixMillis};
@@ -66,6 +67,8 @@ pub struct Warnings {
     #[doc(hidden)]
     pub holders: Mutex<Holders>,
     counts: [AtomicU64; Event::NAMES.len()],
+    /// By how much this node's clock is ahead of the mesh's, and so of the times that stations state.
+    clock_lead: Mutex<Duration>,
 }
 
 /// What is counted.
@@ -154,6 +157,16 @@ impl Warnings {
     #[doc(hidden)]
     pub fn new(settings: Settings) -> Self {
         Self { settings, ..Self::default() }
+    }
+
+    #[doc(hidden)]
+    pub fn set_clock_lead(&self, lead: Duration) {
+        *self.clock_lead.lock() = lead;
+    }
+
+    /// A time that a station states, by this node's clock.
+    fn local_time(&self, stated: u64) -> UnixMillis {
+        UnixMillis(stated) + *self.clock_lead.lock()
     }
 
     /// The counts by their names in metrics.

@@ -124,7 +124,7 @@ pub(super) fn add_to(plan: &mut Plan, rng: &mut StdRng) -> Road {
             ));
         }
     }
-    // A node judges a DENM's age by its own clock, which in these families is up to a year ahead.
+    // In these families no node has the right time, so none could tell a new DENM from a recording.
     let epoch = EPOCH + if Family::SKEWED.contains(&plan.family) { 366 * 86_400_000 } else { 0 };
     for sequence in 0..WARNINGS {
         let (mut at, mut lon) = (rng.random_range(0..TROUBLE / 2), None);

@@ -18,6 +18,7 @@ impl Hub {
     pub(super) fn forgotten(&mut self, node: NodeKey, messages: u64) {
         self.forget_trails(node);
         self.shared.peer_clocks.forget(node);
+        self.shared.warnings().set_clock_lead(self.shared.peer_clocks.lead());
         tracing::warn!(peer = %node, messages, "node decommissioned; its messages are dropped");
         self.shared.counters.forward_forgotten(usize::try_from(messages).unwrap_or(usize::MAX));
         self.note_versions();
@@ -48,10 +49,9 @@ impl Hub {
         self.shared.own_clock.observe(now);
         while let Some((node, base)) = self.core.poll_peer_clock() {
             let skips = self.core.peer_clock_skips(node);
-            let Some((offset_ms, is_wrong)) = self.shared.peer_clocks.set(node, base, skips, now)
-            else {
-                continue;
-            };
+            let report = self.shared.peer_clocks.set(node, base, skips, now);
+            self.shared.warnings().set_clock_lead(self.shared.peer_clocks.lead());
+            let Some((offset_ms, is_wrong)) = report else { continue };
             let peer = self.core.info(node).map(|info| info.node_id.as_str());
             match is_wrong {
                 true => tracing::warn!(

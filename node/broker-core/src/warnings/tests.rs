@@ -306,3 +306,15 @@ fn the_retained_warnings_of_8e8271c_carry_over_with_their_ends() {
         ["$warnings/road/v2x/7/1", "$warnings/road/v2x/7/2"]
     );
 }
+
+#[test]
+fn a_node_whose_clock_is_ahead_keeps_a_warning_for_its_validity() {
+    let mut node = Node::new(1);
+    node.wait(86_400 + 100);
+    node.shared.warnings().set_clock_lead(std::time::Duration::from_secs(86_400));
+    node.publish(DENM).unwrap();
+    node.wait(499);
+    assert_eq!(node.in_force(), [0]);
+    node.wait(2);
+    assert!(node.in_force().is_empty());
+}
