@@ -1,8 +1,8 @@
 //! Prevents duplicates when a session from another region overtakes copies of messages that it
 //! already received there (`docs/internals/sessions.md#between-regions`).
 //!
-//! Messages that other regions accepted before the session arrived are left to its older segment
-//! segments ([`arrivals`](crate::arrivals)) until all regions are swept. Only then may those
+//! Messages that other regions accepted before the session arrived are left to its older segments
+//! ([`arrivals`](crate::arrivals)) until all regions are swept. Only then may those
 //! segments close, so a slow clock causes a detour but loses no message.
 
 use verge_mesh_proto::RouteHead;
@@ -11,8 +11,8 @@ use verge_model::{Mutation, Now};
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo};
 
-/// No life has this number: a head of it names a session whose sweep is asked for, and no routes.
-const NO_LIFE: verge_model::Incarnation = 0;
+/// No incarnation has this number: a head of it names a session whose sweep is asked for, and no routes.
+const NO_INCARNATION: verge_model::Incarnation = 0;
 
 impl Shard {
     /// A session has come, and said nothing of its routes yet.
@@ -24,7 +24,7 @@ impl Shard {
         let stay_open = logs.values().all(|log| log.import.routed_again().is_none());
         if let Some(log) = abroad.filter(|_| stay_open && !Mutation::CopiesCrossLate.is_on()) {
             self.shared.arrivals.note_crossing(no, now.wall);
-            let head = RouteHead { incarnation: NO_LIFE, seq: no.0 };
+            let head = RouteHead { incarnation: NO_INCARNATION, seq: no.0 };
             self.turn.outputs.push_back(Output::Hub(HubMail::Flush { owner: log.node, head }));
         }
     }
@@ -32,7 +32,7 @@ impl Shard {
     /// A flush is done, which may be that of a session that came.
     pub(super) fn border_swept(&mut self, head: RouteHead, now: Now) {
         let no = SessionNo(head.seq);
-        if head.incarnation == NO_LIFE && self.sessions.contains_key(&no) {
+        if head.incarnation == NO_INCARNATION && self.sessions.contains_key(&no) {
             self.shared.arrivals.end_crossing(no);
             self.say_routed(no, now);
         }
