@@ -8,7 +8,7 @@ use std::thread;
 
 use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
-use rand::rngs::StdRng;
+use rand::rngs::SmallRng;
 use serde_json::{Value, json};
 use verge_mqtt_proto::QoS;
 
@@ -77,7 +77,7 @@ fn a_backup_goes_to_a_bucket_and_back() {
     subscriber.disconnect();
     let mut publisher = Client::v5("publisher");
     publisher.connect(node.mqtt);
-    let mut rng = StdRng::seed_from_u64(4);
+    let mut rng = SmallRng::seed_from_u64(4);
     let texts: Vec<String> =
         (0..60).map(|_| Alphanumeric.sample_string(&mut rng, 250_000)).collect();
     for text in &texts {

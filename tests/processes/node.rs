@@ -421,6 +421,9 @@ pub(crate) fn agent() -> ureq::Agent {
         .timeout_global(Some(ANSWER_WITHIN))
         .http_status_as_error(false)
         .proxy(None)
+        // Unoptimised, clearing the default buffers costs more than a request.
+        .input_buffer_size(8_192)
+        .output_buffer_size(8_192)
         .build();
     config.into()
 }

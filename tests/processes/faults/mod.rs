@@ -13,7 +13,7 @@ mod overload;
 mod power;
 pub(crate) mod shim;
 
-use rand::rngs::StdRng;
+use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use verge_mqtt_proto::{QoS, ReasonCode};
 
@@ -26,7 +26,7 @@ struct Publisher {
     client: Client,
     qos: QoS,
     payload_bytes: usize,
-    rng: StdRng,
+    rng: SmallRng,
     next: u64,
     /// The numbers that the node has taken over, in order.
     taken: Vec<u64>,
@@ -37,7 +37,7 @@ impl Publisher {
         let mut client = Client::v5(&format!("publisher-{}", qos.bits()));
         client.refused = Some(Vec::new());
         client.connect(node.mqtt);
-        let rng = StdRng::seed_from_u64(7);
+        let rng = SmallRng::seed_from_u64(7);
         Self { client, qos, payload_bytes, rng, next: 0, taken: Vec::new() }
     }
 
