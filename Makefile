@@ -148,11 +148,10 @@ test: test-rust test-counts ## The short check: one small instance of every kind
 	@VERGE_REGION_NODES=6 $(STEP) "a region and a storm" 0 $(NEXTEST) --run-ignored only \
 		mesh::region:: mesh::storms::nothing_is_lost_while_sessions_roam
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync=line test-libraries test-scripts
-	@$(STEP) "package" 600 tests/deploy/package.sh $(DIRS)
 	@$(STEP) "demo" 300 $(MAKE) --no-print-directory --assume-old=demo-programs run DEMO_ARGS='--vehicles 10 --seconds 10 --calm'
 	@[ -z "$$VERGE_TEST_UNPRIVILEGED" ] || echo "SKIPPED without root: full disks and network namespaces"
 
-# Two parts of `test` that run side by side: the first opens no ports, and the second mostly waits.
+# Two parts of `test` that run side by side: the first keeps a core busy, and the second mostly waits.
 # Without `MAKEFLAGS=`, cargo looks for make's job server.
 .PHONY: test-libraries test-scripts
 test-libraries:
@@ -160,13 +159,14 @@ test-libraries:
 	@MAKEFLAGS= $(STEP) "released Rust programs" 600 tests/released/check.py $(CARGO) build $(QUICK) --workspace --lib --test scale --quiet
 	@MAKEFLAGS= $(STEP) "differential codec tests" 900 $(DIFFERENTIAL)
 	@MAKEFLAGS= $(STEP) "machine" 300 tests/deploy/machine.sh $(DIRS)
+	@$(STEP) "dashboard" 900 tests/dashboard/run.sh $(DIRS)
 
 test-scripts:
 	@$(STEP) "reference" 300 deploy/reference/generate.py --check $(BIN)
 	@$(STEP) "monitoring" 600 tests/deploy/monitoring.sh $(DIRS)
 	@$(STEP) "V2X" 900 tests/v2x/run.sh $(DIRS)
 	@$(STEP) "vehicle examples" 600 tests/vehicles/run.sh $(DIRS)
-	@$(STEP) "dashboard" 900 tests/dashboard/run.sh $(DIRS)
+	@MAKEFLAGS= $(STEP) "package" 600 tests/deploy/package.sh $(DIRS)
 
 .PHONY: test-install
 test-install: deps ## `cargo install --git` of the last commit, then the demo in an empty folder. A build of its own.
