@@ -52,6 +52,15 @@ pub fn renew(dir: &Path, node: &NodeId, boots: Incarnation, log_id: u64) -> Resu
     if found.as_deref() != Some(node.as_str().as_bytes()) {
         return Err(damaged("it belongs to a different node than its manifest names"));
     }
+    set_identity(&db, boots, log_id)
+}
+
+pub(crate) fn set_identity(
+    db: &rocksdb::DB,
+    boots: Incarnation,
+    log_id: u64,
+) -> Result<(), StoreError> {
+    let meta = family(db, Family::Meta);
     let mut batch = rocksdb::WriteBatch::default();
     let read =
         |key: &[u8]| db.get_cf(meta, key).map_err(|error| error::read(&error, Family::Meta, key));

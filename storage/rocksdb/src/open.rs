@@ -12,6 +12,7 @@ use verge_storage::log::LogTable;
 use verge_storage::migrate::{self, Progress};
 use verge_storage::{Family, Key, KeyRange, LogKey, StoreError, Trouble, identity};
 
+use crate::damaged_log;
 use crate::priority::give_way;
 use crate::profile::Profile;
 use crate::store::RocksStore;
@@ -79,7 +80,9 @@ impl RocksStore {
         room::give_up(dir).map_err(|error| error::create(&error, dir))?;
         let opening = Opening::new(config);
         opening.refuse_unknown_families()?;
+        damaged_log::keep_if_damaged(dir).map_err(|error| error::create(&error, dir))?;
         let db = opening.open()?;
+        damaged_log::renew_if_damaged(&db, config, new_log_id)?;
         let get = |key: &[u8]| get_meta(&db, key);
         let boot = identity::boot(dir, node_id, (new_log_id, config.first_life), get)?;
         let logs = load_logs(&db)?;
@@ -249,7 +252,7 @@ fn options(config: &Config) -> Options {
     options
 }
 
-fn get_meta(db: &DB, key: &[u8]) -> Result<Option<bytes::Bytes>, StoreError> {
+pub(crate) fn get_meta(db: &DB, key: &[u8]) -> Result<Option<bytes::Bytes>, StoreError> {
     let value = db
         .get_pinned_cf(family(db, Family::Meta), key)
         .map_err(|error| error::read(&error, Family::Meta, key))?;

@@ -42,6 +42,7 @@ pub struct RocksStore {
     /// Rows deleted since the last time that room was made.
     pub(crate) deleted: AtomicU64,
     pub(crate) room: Room,
+    pub(crate) writes: crate::hang::Writes,
     /// Reads that had failed at the last looks.
     pub(crate) reads: Mutex<Reads>,
     // Apart from `committing`, so that readers of bounds do not wait for an fsync.
@@ -65,6 +66,7 @@ impl RocksStore {
             committing: Mutex::new(None),
             deleted: AtomicU64::new(0),
             room: Room::default(),
+            writes: <_>::default(),
             reads: Mutex::default(),
             logs: RwLock::new(logs),
         }
@@ -97,14 +99,15 @@ impl RocksStore {
             options.set_no_slowdown(declines);
             // Keys of one batch lie beside each other: messages by number, queues by position.
             options.set_memtable_insert_hint_per_batch(group.batch.len() >= HINTED_ROWS_MIN);
-            db.write_opt(group.batch, &options)
+            self.writes.watch(|| db.write_opt(group.batch, &options))
         } else if sync {
-            db.flush_wal(true)
+            self.writes.watch(|| db.flush_wal(true))
         } else {
             Ok(())
         };
         match written {
             Ok(()) => {
+                self.writes.recover(&self.health);
                 self.deleted.fetch_add(deleted, Ordering::Relaxed);
                 Ok(Some(self.logs.write().adopt(applied)))
             }
@@ -162,7 +165,7 @@ impl Store for RocksStore {
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        let synced = self.db()?.flush_wal(true);
+        let synced = self.db().map(|db| self.writes.watch(|| db.flush_wal(true)))?;
         let mut failed = self.committing.lock();
         if let (Err(error), None) = (&synced, &*failed) {
             *failed = Some(self.uncommitted(error, &[]));

@@ -58,13 +58,18 @@ impl RocksStore {
     /// Looks at the disk. Call it about every second, from a thread that may wait: it refuses and
     /// accepts by what is free, and opens a store that had failed anew when the disk works again.
     pub fn look_after(&self) {
+        self.writes.check(&self.health);
         self.look_at_reads();
         let free = match self.free_bytes() {
             Ok(free) => free,
             Err(error) => return tracing::warn!(%error, "the free space is not known"),
         };
         let has_failed = match self.committing.try_lock_for(COMMIT_LONG) {
-            Some(failed) => failed.is_some(),
+            Some(failed) if failed.is_some() => true,
+            Some(_locked) => {
+                self.writes.recover(&self.health);
+                false
+            }
             None => {
                 self.end_standstill();
                 false
@@ -95,7 +100,8 @@ impl RocksStore {
     fn look_at_room(&self, free: u64) {
         let reserve = self.opening.config.reserve_bytes;
         if free < reserve {
-            if self.health.refuse(Trouble::Reserve) {
+            if self.health.trouble() != Some(Trouble::Write) && self.health.refuse(Trouble::Reserve)
+            {
                 self.health.count(Trouble::Reserve);
                 let advice = Trouble::Reserve.advice();
                 tracing::error!(
@@ -132,6 +138,9 @@ impl RocksStore {
             while !compacting.is_finished() {
                 thread::park_timeout(COMMIT_LONG);
                 self.end_standstill();
+                // Checks are counted, so they keep their usual period.
+                thread::park_timeout(COMMIT_LONG);
+                self.writes.check(&self.health);
                 if let Ok(free) = self.free_bytes() {
                     self.look_at_room(free);
                 }

@@ -166,3 +166,34 @@ fn a_log_torn_by_a_power_failure_keeps_what_came_before() {
     drop(store);
     assert_eq!(open(dir.path()).unwrap().members().count(), 2);
 }
+
+#[test]
+fn damage_before_valid_writes_is_a_lost_disk_and_a_torn_end_is_not() {
+    // A checksum, a length, a type, and data.
+    for (offset, later_writes) in [(0, 1), (5, 1), (6, 40), (20, 1), (20, 0)] {
+        let dir = TempDir::new().unwrap();
+        let store = open(dir.path()).unwrap();
+        commit(&store, "a");
+        let wal = newest(dir.path(), "log");
+        let intact = usize::try_from(fs::metadata(&wal).unwrap().len()).unwrap();
+        (0..=later_writes).for_each(|_| commit(&store, "b"));
+        drop(store);
+        flip(&wal, intact + offset);
+        let (damaged, is_lost) = (fs::read(&wal).unwrap(), later_writes > 0);
+
+        let mut recoveries = 0;
+        for new_log_id in [8, 9] {
+            let store =
+                RocksStore::open(&Config::new(dir.path()), &node("rsu-1"), new_log_id).unwrap();
+            assert_eq!(store.identity().log_id, if is_lost { 8 } else { 7 }, "{offset}");
+            assert_eq!(store.members().count(), 1);
+            let recover = |kept: &Path| {
+                assert!(fs::read(kept.join(wal.file_name().unwrap())).unwrap() == damaged);
+                recoveries += 1;
+                Ok(())
+            };
+            store.after_damage(recover).unwrap();
+        }
+        assert_eq!(recoveries, u8::from(is_lost));
+    }
+}

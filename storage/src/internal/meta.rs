@@ -42,7 +42,11 @@ pub const REALMS_SINCE: Rows = Rows { prefix: b"realms-since", is_data: false };
 /// See [`crate::outbox_runs`].
 pub const OUTBOX_RUNS: Rows = Rows { prefix: b"outbox-", is_data: false };
 
-const ALL: [Rows; 14] = [
+/// What each peer last reported to hold.
+pub const CUSTODY_REPORTS: Rows = Rows { prefix: b"custody/", is_data: false };
+
+const ALL: [Rows; 15] = [
+    CUSTODY_REPORTS,
     SETTINGS,
     WARNINGS,
     WORK_QUEUES,
