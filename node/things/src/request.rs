@@ -88,6 +88,8 @@ pub(crate) enum Rejection {
     Encoding,
     #[error("Internal service failure: no node with a copy of this thing has answered")]
     Unreachable,
+    #[error("Internal service failure: this node has not caught up with the jobs")]
+    Behind,
     #[error(
         "Internal service failure: too many deleted shadows of this thing wait for another node"
     )]
@@ -217,7 +219,9 @@ impl Rejection {
             Self::Held => (429, "RequestThrottled"),
             Self::TooLarge => (413, "InvalidRequest"),
             Self::Encoding => (415, "InvalidJson"),
-            Self::Unreachable | Self::Deletions | Self::Disk => (500, "InternalError"),
+            Self::Unreachable | Self::Behind | Self::Deletions | Self::Disk => {
+                (500, "InternalError")
+            }
         };
         let code = if is_of_jobs { json!(code) } else { json!(status) };
         let mut body = json!({"code": code, "message": self.to_string()});

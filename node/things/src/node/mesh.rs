@@ -31,6 +31,10 @@ pub struct Members {
     pub has_joined: bool,
     /// A member that may be a replica is not linked.
     pub misses_replica: bool,
+    /// Jobs may exist that it has not heard of.
+    pub may_lack_jobs: bool,
+    /// It has not caught up, so the jobs that it knows may have been cancelled.
+    pub has_outdated_jobs: bool,
 }
 
 #[derive(Debug)]
@@ -82,8 +86,9 @@ impl Mesh {
     ) -> bool {
         let before =
             (self.is_current, self.is_settling, self.is_unheard, std::mem::take(&mut self.homes));
-        let Members { is_regional, has_regional, misses_regional, has_joined, misses_replica } =
-            self.members;
+        let Members {
+            is_regional, has_regional, misses_regional, has_joined, misses_replica, ..
+        } = self.members;
         let knows_regional = is_regional || has_regional;
         let is_flat = !knows_regional
             && !self.peers.values().flat_map(|it| &it.hello).any(|it| it.knows_regional);
@@ -103,8 +108,16 @@ impl Mesh {
             .any(|it| it.is_caught_up && it.hello.as_ref().is_some_and(|it| it.is_filled));
         let is_any_missed =
             self.peers.values().flat_map(|it| &it.hello).any(|it| it.misses_regional);
-        let is_founder =
-            has_joined && !is_any_missed && !misses_replica && !self.is_settling && has_caught_up;
+        // The first regional node finds the documents at the units.
+        let is_copying = is_regional
+            && !has_regional
+            && self.peers.values().any(|it| it.hello.is_some() && !it.is_caught_up);
+        let is_founder = has_joined
+            && !is_copying
+            && !is_any_missed
+            && !misses_replica
+            && !self.is_settling
+            && has_caught_up;
         if is_writable {
             table.head.is_filled =
                 self.is_replica && (table.head.is_filled || has_copied || is_founder);

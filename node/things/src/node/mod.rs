@@ -8,12 +8,14 @@
 //! | `mesh` | which nodes are replicas |
 //! | `watches` | the things in use here, and whether their documents are complete |
 //! | `serve` | answers requests |
+//! | `unplaced` | results for jobs that are not known yet |
 //! | `merge` | takes peers' pages |
 //! | `upkeep` | timeouts, failure rates, deleted jobs and the cache |
 
 mod merge;
 mod mesh;
 mod serve;
+mod unplaced;
 mod upkeep;
 mod watches;
 
@@ -48,6 +50,7 @@ pub struct Things {
     mesh: Mesh,
     watches: Watches,
     upkeep: Upkeep,
+    unplaced: unplaced::Unplaced,
     counts: Counts,
     /// Requests that were acknowledged before the start.
     restored: Vec<Request>,
@@ -111,6 +114,7 @@ impl Things {
             watches: Watches::default(),
             upkeep: Upkeep::new(documents_max),
             counts: Counts::default(),
+            unplaced: <_>::default(),
             undeleted: Vec::new(),
             step: Step::default(),
             is_committing: false,
@@ -140,6 +144,9 @@ impl Things {
 
     /// The mesh has changed.
     pub fn set_members(&mut self, members: Members) {
+        if members.has_outdated_jobs != self.mesh.members.has_outdated_jobs {
+            self.watches.review_all();
+        }
         self.mesh.members = members;
     }
 
@@ -299,7 +306,7 @@ impl Things {
             unsent: if mesh.is_replica && mesh.homes.is_empty() {
                 0
             } else {
-                head.end().seq.saturating_sub(mesh.stored)
+                head.end().seq.saturating_sub(mesh.stored) + self.unplaced.len() as u64
             },
             counts: self.counts.clone(),
             jobs: self.jobs.current().map(|it| JobState::of(it, head)).collect(),
@@ -312,6 +319,12 @@ impl Things {
         for request in self.restored.clone() {
             let is_known = self.mesh.is_replica || self.table.has_copy(&request.thing);
             self.answer(&request, is_known);
+        }
+        for request in self.unplaced.take_known(|id| self.jobs.current().any(|it| it.id() == id)) {
+            self.watches.push(request, now.mono);
+        }
+        for row in self.unplaced.take_expired(self.mesh.members.may_lack_jobs, now.mono) {
+            self.table.unset(row.to_vec());
         }
         self.keep_up(now.mono)?;
         self.merge_pages()

@@ -7,6 +7,7 @@ use verge_model::Millis;
 use verge_storage::StoreError;
 
 use super::Things;
+use crate::Status;
 use crate::jobs::requests::Executions;
 use crate::request::{Rejection, finish};
 use crate::shadow::requests::Call;
@@ -47,7 +48,10 @@ impl Things {
     pub(super) fn answer(&mut self, request: &Request, is_known: bool) -> Answer {
         let Request { thing, operation, topic, row, .. } = request;
         let (mut news, token, is_of_jobs) = (Vec::new(), request.token(), operation.is_of_jobs());
-        let result = self.carry_out(request, is_known, &mut news);
+        let result = match self.carry_out(request, is_known, &mut news) {
+            Err(Rejection::NoExecution) => self.answer_without_execution(request),
+            result => result,
+        };
         let suffix = if result.is_ok() { "accepted" } else { "rejected" };
         let topic = match (topic, operation, &result) {
             (Some(topic), ..) => Some(format!("{topic}/{suffix}")),
@@ -69,8 +73,25 @@ impl Things {
         if is_known {
             self.publish(news, token.as_deref().filter(|_| !is_of_jobs));
         }
-        row.iter().filter(|_| self.is_writable).for_each(|it| self.table.unset(it.to_vec()));
+        row.iter()
+            .filter(|it| self.is_writable && !self.unplaced.has(it))
+            .for_each(|it| self.table.unset(it.to_vec()));
         Answer { status, payload, topic: topic.filter(|_| is_of_jobs) }
+    }
+
+    /// Only a node that would have heard of a job says that it does not exist.
+    fn answer_without_execution(&mut self, request: &Request) -> Result<Value, Rejection> {
+        let is_sure = !self.mesh.members.may_lack_jobs
+            && (self.mesh.is_current || self.watches.is_current(&request.thing))
+            && request.ticket.is_some();
+        let is_unknown = |id: &str| self.jobs.current().all(|it| it.id() != id);
+        let (Operation::Report(id) | Operation::Describe(id)) = &request.operation else {
+            return Err(Rejection::NoExecution);
+        };
+        if is_sure || !is_unknown(id) {
+            return Err(Rejection::NoExecution);
+        }
+        self.unplaced.keep(request).then(|| json!({})).ok_or(Rejection::Behind)
     }
 
     fn carry_out(
@@ -86,6 +107,14 @@ impl Things {
         }
         if operation.writes() && !self.is_writable {
             return Err(Rejection::Disk);
+        }
+        let offers_jobs =
+            matches!(operation, Operation::Pending | Operation::StartNext | Operation::Describe(_));
+        if offers_jobs && self.mesh.members.has_outdated_jobs {
+            let all = Executions::load(thing, &self.jobs, &self.table)?;
+            if all.iter().all(|(_, execution)| execution.status != Status::InProgress) {
+                return Err(Rejection::Behind);
+            }
         }
         let call = Call {
             table: &mut self.table,
@@ -164,8 +193,9 @@ impl Things {
 
     /// No replica can stop a job while it gets no results, so the node goes by those that it has.
     fn is_held(&self, job: &Job) -> bool {
-        self.mesh.is_unheard
-            && self.table.head.tallies.get(&job.key).is_some_and(|it| job.fails_too_often(it))
+        self.mesh.members.has_outdated_jobs
+            || self.mesh.is_unheard
+                && self.table.head.tallies.get(&job.key).is_some_and(|it| job.fails_too_often(it))
     }
 
     fn summary(&self, thing: &str) -> Result<Value, StoreError> {

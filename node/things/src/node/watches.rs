@@ -81,6 +81,12 @@ impl Watches {
         self.get(thing).is_some_and(|it| it.is_known)
     }
 
+    /// Whether a replica that has caught up has answered for a thing.
+    pub(super) fn is_current(&self, thing: &str) -> bool {
+        self.get(thing)
+            .is_some_and(|it| it.asked.iter().any(|(_, answer)| *answer == Some(Coverage::Current)))
+    }
+
     pub(super) fn set_client(&mut self, thing: &str, client: u64, roles: Option<Vec<String>>) {
         let watch = self.touch(thing);
         if watch.clients.extract_if(.., |it| it.0 == client).count() == 0 && roles.is_some() {

@@ -1,0 +1,82 @@
+//! Results for jobs that this node has not heard of. They keep their rows, and are applied when it does.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use verge_model::Millis;
+
+use crate::{Operation, Request};
+
+/// Further ones are answered with "try again".
+const RESULTS_MAX: usize = 1_024;
+const BYTES_MAX: usize = 4 << 20;
+
+/// A job that a node does not know after being current for so long does not exist.
+const KEPT_FOR: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Default)]
+pub(super) struct Unplaced {
+    by_row: BTreeMap<Bytes, Request>,
+    /// When the last one came, or the node was last not current.
+    unsure_at: Option<Millis>,
+}
+
+impl Unplaced {
+    pub(super) fn len(&self) -> usize {
+        self.by_row.len()
+    }
+
+    /// Returns whether it is stored and has room.
+    pub(super) fn keep(&mut self, request: &Request) -> bool {
+        let bytes: usize = self.by_row.values().map(Request::payload_bytes).sum();
+        let has_room = self.len() < RESULTS_MAX && bytes < BYTES_MAX;
+        let Some(row) = request.row.clone().filter(|_| has_room) else { return false };
+        self.by_row.insert(row, Request { ticket: None, charge: None, ..request.clone() });
+        self.unsure_at = None;
+        true
+    }
+
+    pub(super) fn has(&self, row: &Bytes) -> bool {
+        self.by_row.contains_key(row)
+    }
+
+    /// Takes those whose jobs are known now, in the order in which they came.
+    pub(super) fn take_known(&mut self, is_known: impl Fn(&str) -> bool) -> Vec<Request> {
+        let is_placed =
+            |it: &Request| matches!(&it.operation, Operation::Report(id) if is_known(id));
+        self.by_row.extract_if(.., |_, it| is_placed(it)).map(|(_, request)| request).collect()
+    }
+
+    /// Takes the rows of those whose jobs do not exist.
+    pub(super) fn take_expired(&mut self, may_lack_jobs: bool, now: Millis) -> Vec<Bytes> {
+        let since =
+            *self.unsure_at.insert(self.unsure_at.filter(|_| !may_lack_jobs).unwrap_or(now));
+        if now < since + KEPT_FOR || self.by_row.is_empty() {
+            return Vec::new();
+        }
+        tracing::warn!(results = self.len(), "results for jobs that do not exist are dropped");
+        std::mem::take(&mut self.by_row).into_keys().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_result_waits_for_its_job_while_the_node_may_lack_it() {
+        let mut unplaced = Unplaced::default();
+        for (seq, job) in [(1, "new"), (2, "none")] {
+            let topic = format!("$aws/things/car/jobs/{job}/update");
+            let mut request = Request::of_message(&topic, Bytes::new(), <_>::default()).unwrap();
+            assert!(!unplaced.keep(&request), "it has no row");
+            request.store(seq, &mut <_>::default());
+            assert!(unplaced.keep(&request));
+        }
+        let after = |periods| Millis(0) + KEPT_FOR * periods;
+        assert!((0..3).all(|it| unplaced.take_expired(true, after(it)).is_empty()));
+        assert_eq!(unplaced.take_known(|id| id == "new").len(), 1);
+        assert_eq!(unplaced.take_expired(false, after(3)).len(), 1);
+    }
+}
