@@ -295,7 +295,7 @@ impl Node {
             (Arc::clone(&shared), mailboxes.hub.clone(), clock),
             &stored_settings,
         );
-        let file_host = Arc::clone(&files);
+        let (file_host, dead_letters) = (Arc::clone(&files), rules.dead_letters().clone());
         let mesh = MeshSetup {
             links,
             hub: {
@@ -313,12 +313,19 @@ impl Node {
                     if shared.realms.has_older_sessions() {
                         core.tell_of_older_sessions();
                     }
+                    if !config.mesh.join_names.is_empty() {
+                        core.expect_seeds();
+                    }
                     core.speak_at_most(config.mesh.wire_max);
                     // Without a mesh nobody else is told of them.
                     let told = config.mesh.is_on().then(|| shared.router.routes());
                     let told = told.into_iter().flatten().map(|filter| filter.shared_text());
                     core.add_routes(told, clock.now());
-                    Hub::new(settings::hub(&config, count), core, shared).with_file_host(file_host)
+                    let issuers = config.settings.issuers.iter().filter(|_| config.mesh.is_on());
+                    Hub::new(settings::hub(&config, count), core, shared)
+                        .with_file_host(file_host)
+                        .with_issuers(issuers.map(|it| it.key()).collect())
+                        .with_reports(Box::new(move || dead_letters.total()))
                 })
             },
             shared: Arc::clone(&shared),

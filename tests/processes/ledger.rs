@@ -50,7 +50,8 @@ fn the_ledger_tells_classes_holders_and_what_waits() {
     assert_eq!(waits.map(|name| waiting[name].as_u64()), [Some(0), Some(1), Some(1)], "{ledger}");
     assert_eq!(node.metric("verge_ledger_dropped_debts_total", "class=\"safety\""), 5);
     assert_eq!(node.metric("verge_ledger_imbalance_debts", ""), 0);
-    assert_eq!(node.get("/api/v1/node")["warnings"], json!([]));
+    let full = "queue: 1 session queues have reached half their bound; see `verge ctl ledger`";
+    assert_eq!(node.get("/api/v1/node")["warnings"], json!([full]));
     assert!(node.ctl(["ledger"]).contains("most bytes:"), "{}", node.ctl(["ledger"]));
 }
 

@@ -6,6 +6,7 @@
 mod borders;
 mod certificates;
 pub(crate) mod country;
+mod custody;
 mod cut_off;
 mod doubt;
 mod far;

@@ -204,7 +204,7 @@ fn a_node_that_is_forgotten_is_so_everywhere_and_what_it_held_comes_if_it_comes_
     let state =
         || a.list("members").iter().any(|one| one["node_id"] == "c" && one["state"] == "down");
     until("it is seen down", state);
-    a.ctl(["forget-node", "c"]);
+    a.ctl(["forget-node", "c", "--force"]);
     for node in [&a, &b] {
         until("it is forgotten", || !names(node).contains(&"c".to_owned()));
     }

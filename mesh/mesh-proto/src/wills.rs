@@ -455,6 +455,14 @@ impl Wills {
         self.kept.values().map(|owner| owner.wills.len()).sum()
     }
 
+    pub(crate) fn orphaned(&self) -> usize {
+        self.kept
+            .values()
+            .filter(|owner| owner.down_at.is_some())
+            .map(|owner| owner.wills.len())
+            .sum()
+    }
+
     pub(crate) fn refused(&self) -> u64 {
         self.refused
     }

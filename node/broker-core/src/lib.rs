@@ -19,13 +19,16 @@
 
 mod admission;
 pub mod arrivals;
+mod catch_up;
 mod components;
 pub mod copies;
 pub mod counters;
+mod custody;
 mod debts;
 pub mod doubt;
 pub mod drops;
 pub mod extension;
+mod full_routes;
 pub mod hub;
 #[doc(hidden)]
 pub mod internal;

@@ -9,9 +9,10 @@ use std::fmt;
 use verge_mesh_proto::Channel;
 use verge_model::NodeKey;
 
-use crate::hub::HubOutput;
+use crate::full_routes::Marker;
+use crate::hub::{Hub, HubOutput};
 use crate::shard::Preview;
-use crate::shard::api::{Command, HubMail, Mail, Output, ShardConfig, ShardIndex};
+use crate::shard::api::{Command, HubMail, Mail, Output, SessionNo, ShardConfig, ShardIndex};
 use crate::things::Requester;
 use crate::work_queues::QueueMail;
 
@@ -23,6 +24,8 @@ pub enum ToShard {
     Previews(Vec<Preview>),
     /// A work queue was declared, changed or deleted.
     QueuesChanged,
+    /// Go on claiming the sessions that this node owned with an earlier disk.
+    ClaimOwnSessions,
     /// A work queue's message for a worker.
     Offer(Box<verge_queues::Offer>),
     /// A step of shadows and jobs, for the first shard.
@@ -45,6 +48,7 @@ impl ToShard {
                 previews.iter().map(|preview| preview.delivery.weight()).sum()
             }
             Self::QueuesChanged
+            | Self::ClaimOwnSessions
             | Self::Offer(_)
             | Self::Things(_)
             | Self::Answer(..)
@@ -77,6 +81,12 @@ pub enum ToHub {
     Queues(QueueMail),
     /// A frame for a peer, from a component that runs on another thread.
     Send(NodeKey, Channel, Vec<u8>),
+    /// The markers of a session whose queue is full; none once it has room.
+    QueueFull(SessionNo, Vec<Marker>),
+    /// A shard's answer to [`ToShard::ClaimOwnSessions`]: how many are not back yet.
+    UnclaimedSessions(usize),
+    /// A question of another thread.
+    Inspect(Box<dyn FnOnce(&Hub) + Send>),
 }
 
 impl fmt::Debug for ToHub {

@@ -10,8 +10,8 @@
 //!
 //! While a session is *awaited*, shards pause reading from clients that publish heavily to it above
 //! QoS 0, so that acknowledged messages find room and none is dropped. Publishers no longer wait
-//! for a session that is *given up*: its queue fills to the limit, and the excess is dropped and
-//! counted. A session that has already been silent too long is given up immediately.
+//! for a session that is *given up*: its queue grows in the store while it makes progress, or else to its
+//! bound. A session that has already been silent too long is given up immediately.
 //! Shared-subscription groups skip members in either state while another member has room.
 //!
 //! The list also holds sessions whose full queue causes a PUBLISH to be refused
@@ -21,9 +21,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
+use verge_model::NodeKey;
 
 use crate::counters::Metric;
 use crate::extension::queue::QueuePolicy;
+use crate::full_routes::{Marker, RemoteMarkers};
+use crate::router::RemoteMatch;
 use crate::shard::api::SessionNo;
 
 /// What is done about a session that does not keep up.
@@ -48,6 +51,10 @@ pub struct Pressure {
     // A lock, as the other. The policy of each session, for messages whose topic has none. No more
     // than sessions.
     full: RwLock<FxHashMap<SessionNo, QueuePolicy>>,
+    /// Each of these counts like a full session.
+    elsewhere: RwLock<RemoteMarkers>,
+    /// Queues that have reached half their bound.
+    pub(crate) half_full: AtomicUsize,
     held: AtomicU64,
     rejected: AtomicU64,
     awaited: AtomicU64,
@@ -111,6 +118,38 @@ impl Pressure {
             self.count_full.fetch_sub(1, Ordering::Relaxed);
             self.count.fetch_sub(1, Ordering::Relaxed);
         }
+    }
+
+    /// Another node has a full queue.
+    pub(crate) fn add_marker(&self, node: NodeKey, marker: Marker) {
+        if self.elsewhere.write().set_of(node, &marker).insert(marker.filter) {
+            self.count_full.fetch_add(1, Ordering::Relaxed);
+            self.count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn remove_marker(&self, node: NodeKey, marker: &Marker) {
+        if self.elsewhere.write().set_of(node, marker).remove(&marker.filter) {
+            self.count_full.fetch_sub(1, Ordering::Relaxed);
+            self.count.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a full queue at another node refuses a message.
+    pub(crate) fn rejects_for(
+        &self,
+        to: &RemoteMatch,
+        topic: &str,
+        rule: Option<QueuePolicy>,
+    ) -> bool {
+        self.elsewhere.read().rejects(to, topic, rule)
+    }
+
+    /// How many queues have reached half their bound.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn half_full_queues(&self) -> usize {
+        self.half_full.load(Ordering::Relaxed)
     }
 
     /// A PUBLISH is refused.

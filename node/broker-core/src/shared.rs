@@ -93,6 +93,8 @@ pub struct NodeShared {
     /// How long QoS 2 messages wait for a silent node.
     pub doubt: DoubtLimit,
     pub(crate) peer_clocks: PeerClocks,
+    pub(crate) custody: crate::custody::Custody,
+    pub(crate) catch_up: crate::catch_up::SharedCatchUp,
     pub(crate) own_clock: Arc<OwnClock>,
     /// Class, scope, promise and uplink by topic.
     pub rules: TopicRules,
@@ -171,6 +173,8 @@ impl NodeShared {
             silences: Silences::default(),
             doubt: DoubtLimit::new(DoubtLimit::DEFAULT),
             peer_clocks: PeerClocks::default(),
+            custody: <_>::default(),
+            catch_up: <_>::default(),
             rules,
             sql: Engine::default(),
             spans: Arc::default(),
@@ -196,7 +200,9 @@ impl NodeShared {
     /// The same, with what is stored. Without, nothing is.
     #[must_use]
     pub fn with_store(self, store: Arc<dyn Store>) -> Self {
-        Self { store: StoreRef(store), ..self }
+        // Two disks of a node can have the same incarnation. Their ids begin at random among 2^48.
+        let message_seq = AtomicU64::new(1 + (store.identity().log_id >> 16));
+        Self { store: StoreRef(store), message_seq, ..self }
     }
 
     /// The same, with sessions kept so well; to be said after [`NodeShared::with_store`].

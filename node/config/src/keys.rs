@@ -176,8 +176,8 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("session.payload_format_checked", Flag, "validate payloads that are marked as UTF-8"),
     ("session.publish_rate_max", Count, "maximum messages per second from a client; 0 is unlimited"),
     ("session.publish_bytes_rate_max", Size, "maximum bytes per second from a client; 0 is unlimited"),
-    ("queue.messages_max", Count, "maximum messages queued per session"),
-    ("queue.bytes_max", Size, "maximum bytes queued per session"),
+    ("queue.messages_max", Count, "maximum messages queued for a session that is absent or stuck"),
+    ("queue.bytes_max", Size, "maximum bytes queued for such a session"),
     #[cfg(test)]
     ("queue.example_max", Count, "an added key, for tests"),
     ("queue.policy", POLICY, "a full queue drops the new message, drops the oldest of the lowest class, or rejects with 0x97"),

@@ -102,8 +102,9 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             publish_bytes_rate_max: 0,
         },
         queue: QueueSection {
-            messages_max: pick(10_000, 100_000),
-            bytes_max: pick(16 * MIB, 128 * MIB),
+            // A back end may be away for ten minutes of 2,000 messages a second, of 1.5 KiB each.
+            messages_max: pick(10_000, 1_500_000),
+            bytes_max: pick(16 * MIB, 2_048 * MIB),
             policy: Text(QueuePolicy::DropNewest),
             age_max: Text(SpanOrNever(None)),
             output_bytes_high: pick(MIB, 4 * MIB),

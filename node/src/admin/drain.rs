@@ -7,9 +7,9 @@ use axum::extract::{Query as UrlQuery, State};
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use verge_broker_core::shard::api::{Answer, DrainView, Query};
 use verge_service::admin::page::ApiError;
 
+use super::custody::{HeldAnswer, Remainder};
 use super::{Admin, Shared};
 
 /// How long shards may take to say how far they are: those that have ended never do, and the end of the
@@ -29,10 +29,20 @@ pub struct DrainAnswer {
     moved: u64,
     /// Sessions that were given away, and whose queues are on their way.
     leaving: u64,
-    /// Whether nothing is left to be moved.
+    /// Whether the node holds nothing for others any more.
     empty: bool,
     /// Whether no other node takes clients: nothing moves.
     alone: bool,
+}
+
+/// The same, with all that the node holds.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct DrainState {
+    #[serde(flatten)]
+    drain: DrainAnswer,
+    held: HeldAnswer,
+    /// Whether nothing that is left has anywhere to go.
+    stranded: bool,
 }
 
 /// What is asked for.
@@ -47,53 +57,54 @@ pub struct DrainQuery {
 /// Move clients and sessions to other nodes, then end this one
 #[utoipa::path(post, path = "/api/v1/drain", tag = "drain",
     params(DrainQuery),
-    responses((status = OK, body = DrainAnswer)))]
+    responses((status = OK, body = DrainState)))]
 pub(super) async fn begin(
     State(admin): Shared,
     UrlQuery(query): UrlQuery<DrainQuery>,
-) -> Result<Json<DrainAnswer>, ApiError> {
-    let answer = answer(&admin).await?;
+) -> Result<Json<DrainState>, ApiError> {
+    let mut answer = answer(&admin).await?;
     admin.wanted.send_replace(if query.stay { Wanted::Empty } else { Wanted::Ended });
-    Ok(Json(DrainAnswer { draining: true, ..answer }))
+    answer.drain.draining = true;
+    Ok(Json(answer))
 }
 
 /// Take clients again, unless the node is ending
 #[utoipa::path(delete, path = "/api/v1/drain", tag = "drain",
-    responses((status = OK, body = DrainAnswer)))]
-pub(super) async fn undo(State(admin): Shared) -> Result<Json<DrainAnswer>, ApiError> {
-    let answer = answer(&admin).await?;
+    responses((status = OK, body = DrainState)))]
+pub(super) async fn undo(State(admin): Shared) -> Result<Json<DrainState>, ApiError> {
+    let mut answer = answer(&admin).await?;
     // A node that goes down does not come back.
     let serves = admin.wanted.send_if_modified(|wanted| {
         let stays = *wanted == Wanted::Empty;
         *wanted = if stays { Wanted::Serving } else { *wanted };
         stays
     });
-    Ok(Json(DrainAnswer { draining: answer.draining && !serves, ..answer }))
+    answer.drain.draining &= !serves;
+    Ok(Json(answer))
 }
 
 /// How far the node is drained
 #[utoipa::path(get, path = "/api/v1/drain", tag = "drain",
-    responses((status = OK, body = DrainAnswer)))]
-pub(super) async fn progress(State(admin): Shared) -> Result<Json<DrainAnswer>, ApiError> {
+    responses((status = OK, body = DrainState)))]
+pub(super) async fn progress(State(admin): Shared) -> Result<Json<DrainState>, ApiError> {
     let answer = tokio::time::timeout(PROGRESS_WAIT, answer(&admin)).await;
     let ending = "the node is about to end";
     answer.map_err(|_| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, ending))?.map(Json)
 }
 
-async fn answer(admin: &Admin) -> Result<DrainAnswer, ApiError> {
-    let answers = admin.ask(Query::Drain).await?.into_iter();
-    let of = |answer| if let Answer::Drain(view) = answer { Some(view) } else { None };
-    let views = answers.filter_map(of);
-    let view = views.reduce(DrainView::with).unwrap_or_default();
-    Ok(DrainAnswer {
+async fn answer(admin: &Admin) -> Result<DrainState, ApiError> {
+    let left = Remainder::of(&admin.mailboxes).await?;
+    let view = left.view;
+    let drain = DrainAnswer {
         draining: view.on,
         connected: view.connected,
         sessions: view.sessions,
         moved: view.moved,
         leaving: view.leaving,
-        empty: view.through && view.sessions + view.connected + view.leaving == 0,
+        empty: left.is_empty(),
         alone: view.alone,
-    })
+    };
+    Ok(DrainState { drain, held: left.answer(admin), stranded: left.is_stranded() })
 }
 
 /// What an operator wants of a node.

@@ -59,6 +59,8 @@ impl Admin {
             .chain(self.shared.extensions.v2x.warnings.is_full().then(|| {
                 "v2x: warnings.stored_max is reached: new warnings are refused".to_owned()
             }))
+            .chain(super::catch_up::warning(self.shared.catch_up()))
+            .chain(super::custody::warnings(self))
             .chain(security)
             .chain(self.rules.warnings())
             .chain(super::things::warnings(&self.shared.things))

@@ -71,6 +71,14 @@ pub(super) struct NearestQuery {
     lon: f64,
 }
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ForgetQuery {
+    /// Give up the acknowledged data that it holds, or that waits for it.
+    #[serde(default)]
+    force: bool,
+}
+
 /// What is kept, by node and class.
 pub(super) type Custody = BTreeMap<(NodeKey, Class), CustodyAnswer>;
 
@@ -98,11 +106,12 @@ pub(super) async fn members(
 ///
 /// A node that was killed is seen down before its links are: the answer waits for these.
 #[utoipa::path(delete, path = "/api/v1/members/{node}", tag = "mesh",
-    params(("node" = String, Path)),
+    params(("node" = String, Path), ForgetQuery),
     responses((status = OK, body = Forgotten)))]
 pub(super) async fn forget(
     State(admin): Shared,
     Path(name): Path<String>,
+    UrlQuery(query): UrlQuery<ForgetQuery>,
 ) -> Result<Json<Forgotten>, ApiError> {
     let refused = |status, why: &str| Err(ApiError::new(status, format!("node '{name}' {why}")));
     let grants = &admin.shared.grants;
@@ -134,6 +143,11 @@ pub(super) async fn forget(
     let key = mesh.names.iter().find(|(_, known)| **known == name).map(|(key, _)| *key);
     let (done, forgotten) = oneshot::channel();
     if let Some(key) = key {
+        if !query.force
+            && let Some(why) = super::custody::objection(&admin, key).await?
+        {
+            return refused(StatusCode::CONFLICT, &why);
+        }
         admin.mailboxes.hub.forget(key, done);
     }
     match forgotten.await {

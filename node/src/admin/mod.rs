@@ -5,7 +5,9 @@
 //! its OpenAPI description.
 
 mod access;
+mod catch_up;
 mod cloud;
+pub(crate) mod custody;
 pub mod dashboard;
 mod dead_letters;
 mod deletions;
@@ -132,6 +134,7 @@ pub fn routes(admin: Arc<Admin>) -> Router {
         verge_service::fleet::routes::routes(Arc::clone(it), Arc::<Admin>::clone(&admin))
     });
     Router::from(api())
+        .layer(from_fn_with_state(Arc::clone(&admin), catch_up::retry_if_behind))
         .layer(from_fn_with_state(Arc::clone(&admin), mesh_wide::route_to_issuer))
         .layer(from_fn_with_state(Arc::clone(&admin), mesh_wide::route_by_node))
         .route("/openapi.json", get(async || Json(openapi::document())))

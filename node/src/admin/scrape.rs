@@ -157,6 +157,7 @@ pub(super) async fn metrics(
     let text =
         text + &admin.listeners.files().map(|it| super::files::metrics(it)).unwrap_or_default();
     let text = text + &super::queues::counts::metrics(&admin.queue_status().await?);
+    let text = text + &super::custody::metrics(&admin).await?;
     Ok((CONTENT_TYPE, text + &admin.access.metrics() + &admin.rules.metrics()).into_response())
 }
 

@@ -1,5 +1,6 @@
 //! Drains a node, either for as long as the operator requests or before shutdown.
 
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,6 +10,7 @@ use verge_mesh_proto::Service;
 use verge_runtime::clock;
 
 use super::Node;
+use crate::admin::custody::{Progress, Remainder};
 use crate::mailbox::shard::{Mailboxes, ShardMail};
 
 /// How often it is looked how far the shards are.
@@ -28,6 +30,9 @@ const LEAVING_MAX: Duration = Duration::from_secs(4);
 /// Over which time clients are told when nobody waits for the node's end.
 const AT_LEISURE: Duration = Duration::from_secs(10);
 
+/// How long the outcome of a drain can be read before the node stops.
+const OUTCOME_SHOWN: Duration = Duration::from_secs(1);
+
 impl Node {
     /// Begins to empty the node, or lets it serve again.
     pub(super) fn set_empty(&self, empty: bool) {
@@ -45,11 +50,18 @@ impl Node {
         self.mailboxes.hub.serve(Service { draining, full, clients });
     }
 
-    /// Gives clients and sessions to other nodes, as far as there are any and the time allows.
-    pub(super) fn hand_over(&self, until: Instant) {
+    /// Begins a drain after which the node stops. Returns over which time clients are told.
+    pub(super) fn begin_leaving(&self) -> Duration {
         let time = self.config.shutdown.deadline.0.0 / TELLING_PART;
+        self.ready.store(false, Ordering::Release);
         self.tell_service(true);
         tell_shards(&self.mailboxes, Some(DrainPlan { over: time, ends: true }));
+        time
+    }
+
+    /// Gives clients and sessions to other nodes, as far as there are any and the time allows.
+    pub(super) fn hand_over(&self, until: Instant) {
+        let time = self.begin_leaving();
         let until = until.checked_sub(time).unwrap_or(until);
         let mut through: Option<Instant> = None;
         let mut view = DrainView::default();
@@ -71,6 +83,23 @@ impl Node {
             "sessions were handed over"
         );
     }
+}
+
+/// Ends when the node is empty, or nothing more leaves it.
+pub(super) async fn emptied(mailboxes: Mailboxes) {
+    let mut progress = Progress::new(clock::instant());
+    while let Ok(left) = Remainder::of(&mailboxes).await
+        && !left.is_empty()
+    {
+        if left.is_stranded() || progress.has_stalled(left.total(), clock::instant()) {
+            if left.total() > 0 {
+                tracing::warn!(sessions = left.view.sessions, held = %left.held, "not all was handed over; the rest stays on this disk");
+            }
+            break;
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    tokio::time::sleep(OUTCOME_SHOWN).await;
 }
 
 #[expect(clippy::disallowed_methods, reason = "the main thread has nothing else to do by now")]

@@ -80,6 +80,8 @@ impl Node {
                 listeners.upgrade().map(|it| it.expiries()).unwrap_or_default()
             })));
             let mut wanted = self.wanted.clone();
+            let (mut emptied, mut is_leaving) =
+                (std::pin::pin!(super::going::emptied(self.mailboxes.clone())), false);
             loop {
                 tokio::select! {
                     () = &mut reloads => {
@@ -88,16 +90,20 @@ impl Node {
                     _ = terminate.recv() => return Reason::Asked("SIGTERM"),
                     _ = interrupt.recv() => return Reason::Asked("SIGINT"),
                     () = self.fleet.managed().restart_wanted() => return RESTART,
-                    Ok(()) = wanted.changed() => {
+                    () = &mut emptied, if is_leaving => return Reason::Asked("the admin API"),
+                    Ok(()) = wanted.changed(), if !is_leaving => {
                         let wanted = *wanted.borrow_and_update();
                         match wanted {
-                            Wanted::Ended => return Reason::Asked("the admin API"),
+                            Wanted::Ended => {
+                                self.begin_leaving();
+                                is_leaving = true;
+                            }
                             Wanted::Empty => self.set_empty(true),
                             Wanted::Serving => self.set_empty(false),
                         }
                     }
                     _ = service.tick() => {
-                        self.tell_service(*self.wanted.borrow() != Wanted::Serving);
+                        self.tell_service(is_leaving || *self.wanted.borrow() != Wanted::Serving);
                     }
                     thread = self.alarms.recv() => {
                         return Reason::Broken(format!("thread {thread} ended"));

@@ -1,6 +1,10 @@
 //! Opens a node's data directory.
 
+use std::path::Path;
+
 use bytes::Bytes;
+use verge_broker_core::copies::Copying;
+use verge_broker_core::internal::outdated_sessions;
 use verge_config::Config;
 use verge_service::backup::manifest::MANIFEST;
 use verge_storage::internal::meta;
@@ -32,5 +36,16 @@ pub(super) fn open(config: &Config) -> Result<RocksStore, StartError> {
             return Ok(open(id)?);
         }
     }
-    Ok(opened?)
+    let store = opened?;
+    store.after_damage(|kept| prefer_replicas(&store, config.session.copying(), kept))?;
+    Ok(store)
+}
+
+/// Sets the sessions of a damaged store aside in `kept`, if the backup node has later ones.
+fn prefer_replicas(store: &RocksStore, copying: Copying, kept: &Path) -> Result<(), StoreError> {
+    let outdated = outdated_sessions(store, copying == Copying::Strict)?;
+    let Some(removal) = outdated.filter(|_| copying != Copying::Alone) else { return Ok(()) };
+    store.checkpoint(&kept.join(format!("store-{}", store.identity().incarnation)))?;
+    tracing::warn!("this node's sessions are recovered from its backup node");
+    store.commit(&[removal], true).map(drop)
 }

@@ -42,7 +42,7 @@ pub struct CtlArgs {
     #[arg(long, global = true)]
     mesh: bool,
     #[command(subcommand)]
-    command: CtlCommand,
+    command: super::ctl_command::Command,
 }
 
 /// Options of `verge backup`, which is `verge ctl backup`.
@@ -71,7 +71,7 @@ pub fn run_backup(args: BackupArgs) -> Result<(), Failure> {
         limit: 1,
         at_node: None,
         mesh: false,
-        command: CtlCommand::Backup { dir },
+        command: CtlCommand::Backup { dir }.into(),
     })
 }
 
@@ -186,7 +186,7 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
     let node =
         args.at_node.as_deref().map(|it| format!("&node={}", escaped(it))).unwrap_or_default();
     let has_lists = matches!(
-        args.command,
+        args.command.kind,
         CtlCommand::Clients
             | CtlCommand::Sessions { client: None }
             | CtlCommand::Subscriptions
@@ -195,14 +195,14 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
     );
     if args.mesh
         && !has_lists
-        && !matches!(args.command, CtlCommand::Ledger { .. } | CtlCommand::Warnings(_))
+        && !matches!(args.command.kind, CtlCommand::Ledger { .. } | CtlCommand::Warnings(_))
     {
         return Err(Failure::setup("this command does not take --mesh"));
     }
     let takes_node = has_lists
-        || matches!(&args.command, CtlCommand::Fleet(it) if it.takes_node())
+        || matches!(&args.command.kind, CtlCommand::Fleet(it) if it.takes_node())
         || matches!(
-            args.command,
+            args.command.kind,
             CtlCommand::Nodes
                 | CtlCommand::Outbox
                 | CtlCommand::Reload
@@ -215,7 +215,7 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
     let scope = if args.mesh && has_lists { "&scope=mesh" } else { "" };
     let page = format!("?page={}&limit={}{scope}{node}", args.page, args.limit);
     let list = |what: &str| get(args, &format!("/api/v1/{what}{page}"));
-    let (answer, columns) = match &args.command {
+    let (answer, columns) = match &args.command.kind {
         CtlCommand::Nodes => (list("members")?, mesh::NODES),
         CtlCommand::Fleet(command) => return super::fleet::run(args, command, &page),
         CtlCommand::Clients => {
@@ -237,7 +237,8 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
         CtlCommand::Backup { dir } => (backup(args, dir)?, &[] as Columns),
         CtlCommand::Drain(options) => return drain::run(args, options),
         CtlCommand::ForgetNode { node } => {
-            let path = format!("/api/v1/members/{}", escaped(node));
+            let path =
+                format!("/api/v1/members/{}?force={}", escaped(node), args.command.is_forced);
             (args.api.send(Method::DELETE, &path, None, Some(FORGET_TIMEOUT))?, &[] as Columns)
         }
         CtlCommand::Access(command) => access::run(&args.api, command, &page)?,
@@ -255,19 +256,19 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
     };
     let text = if args.json {
         format!("{answer}\n")
-    } else if matches!(args.command, CtlCommand::Storage) {
+    } else if matches!(args.command.kind, CtlCommand::Storage) {
         super::storage::text(&answer)
-    } else if matches!(args.command, CtlCommand::Ledger { .. }) {
+    } else if matches!(args.command.kind, CtlCommand::Ledger { .. }) {
         super::ledger::text(&answer)
-    } else if matches!(args.command, CtlCommand::Sessions { client: Some(_) }) {
+    } else if matches!(args.command.kind, CtlCommand::Sessions { client: Some(_) }) {
         mesh::session(&answer)
     } else if columns.is_empty() {
         outline(&answer)
     } else {
         let entries = answer["items"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let mut text = if matches!(args.command, CtlCommand::Nodes) {
+        let mut text = if matches!(args.command.kind, CtlCommand::Nodes) {
             mesh::nodes(entries)
-        } else if matches!(args.command, CtlCommand::Access(_)) {
+        } else if matches!(args.command.kind, CtlCommand::Access(_)) {
             table(columns, &access::rows(entries))
         } else {
             table(columns, entries)

@@ -5,12 +5,17 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::Value;
+use verge_runtime::clock::instant;
 use verge_runtime::command::{Failure, print_ignoring_closed_pipe};
 
 use super::ctl::{CtlArgs, delete, get, post};
+use crate::admin::custody::Progress;
 
 /// How often progress is polled.
 const LOOK: Duration = Duration::from_millis(250);
+
+/// Polls that a busy node may miss.
+const UNANSWERED_MAX: u32 = 4;
 
 /// Options of `verge ctl drain`.
 #[derive(Debug, Args)]
@@ -26,7 +31,7 @@ pub struct DrainArgs {
 /// Starts the drain and prints progress until the node is empty or has stopped.
 ///
 /// # Errors
-/// The node does not answer, or refuses.
+/// The node does not answer, refuses, or cannot hand over all that it holds.
 pub(super) fn run(args: &CtlArgs, drain: &DrainArgs) -> Result<(), Failure> {
     const PATH: &str = "/api/v1/drain";
     let begun = match drain {
@@ -43,22 +48,48 @@ pub(super) fn run(args: &CtlArgs, drain: &DrainArgs) -> Result<(), Failure> {
         print_ignoring_closed_pipe(&text);
         return Ok(());
     }
-    let mut said = String::new();
+    let (mut last, mut said) = (begun, String::new());
+    let (mut progress, mut unanswered) = (Progress::new(instant()), 0);
     loop {
-        // Without --stay the node stops, and so no longer responds.
-        let Ok(answer) = get(args, PATH) else {
-            print_ignoring_closed_pipe("the node has stopped\n");
-            return Ok(());
-        };
-        let line = line(&answer);
+        match get(args, PATH) {
+            Ok(answer) => (last, unanswered) = (answer, 0),
+            // Without --stay the node stops, and so no longer responds.
+            Err(_) if last["empty"] == true || unanswered == UNANSWERED_MAX => {
+                print_ignoring_closed_pipe("the node has stopped\n");
+                return outcome(&last, "the node was not empty; its disk keeps");
+            }
+            Err(_) => unanswered += 1,
+        }
+        let line = line(&last);
         if line != said {
             print_ignoring_closed_pipe(&line);
             said = line;
         }
-        if drain.stay && (answer["empty"] == true || answer["alone"] == true) {
-            return Ok(());
+        let has_failed = match last["held"]["total"].as_u64() {
+            Some(total) => progress.has_stalled(total, instant()) || last["stranded"] == true,
+            // An earlier release.
+            None => last["alone"] == true,
+        };
+        if drain.stay && (last["empty"] == true || has_failed) {
+            return outcome(&last, "the node is not empty; it goes on draining, and holds");
         }
         wait();
+    }
+}
+
+/// Fails with the names of what a node holds, if it holds anything.
+fn outcome(answer: &Value, failure: &str) -> Result<(), Failure> {
+    let parts = answer["held"]["parts"].as_object().into_iter().flatten();
+    let parts = parts
+        .filter(|(_, count)| **count != 0)
+        .map(|(name, count)| format!("{count} {}", name.replace('_', " ")));
+    let parts = Vec::from_iter(parts).join(", ");
+    let peers = answer["held"]["waits_for"].as_array().into_iter().flatten();
+    let peers = Vec::from_iter(peers.filter_map(Value::as_str)).join(", ");
+    match (&*parts, &*peers) {
+        ("", _) => Ok(()),
+        (_, "") => Err(Failure::failed(format!("{failure} {parts}"))),
+        _ => Err(Failure::failed(format!("{failure} {parts}; messages wait for {peers}"))),
     }
 }
 
@@ -79,6 +110,9 @@ fn line(answer: &Value) -> String {
     match (&answer["empty"], &answer["alone"]) {
         (Value::Bool(true), _) => format!("{left}: the node is empty\n"),
         (_, Value::Bool(true)) => format!("{left}: no other node accepts clients\n"),
+        _ if answer["held"].is_object() => {
+            format!("{left}; {} items held in all\n", answer["held"]["total"])
+        }
         _ => format!("{left}\n"),
     }
 }

@@ -7,6 +7,7 @@ pub mod access;
 mod api;
 mod check;
 pub mod ctl;
+mod ctl_command;
 pub mod dead_letters;
 mod drain;
 mod fleet;

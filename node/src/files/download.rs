@@ -15,6 +15,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use verge_broker_core::internal::Freshness;
 use verge_files::{CHUNK_BYTES, Digest, Manifest, range};
 use verge_model::Millis;
 use verge_service::admin::guard::FORWARDING_HEADERS;
@@ -36,6 +37,10 @@ const OCTETS: &str = "application/octet-stream";
 /// A status and its text.
 type Failure = (StatusCode, &'static str);
 
+const UNSURE: Failure = (
+    StatusCode::SERVICE_UNAVAILABLE,
+    "this node reaches no issuer or has not caught up, and does not know the file\n",
+);
 const UNREACHABLE: Failure =
     (StatusCode::SERVICE_UNAVAILABLE, "no node in reach has this part of the file\n");
 
@@ -69,8 +74,13 @@ impl Connection {
         Self { files, guests, peer, certificate: None, login: Mutex::default() }
     }
 
-    pub(super) async fn answer(&self, request: Parts) -> Response<Body> {
-        let response = self.respond(&request).await.unwrap_or_else(|(status, text)| {
+    pub(super) async fn answer(&self, request: Parts) -> io::Result<Response<Body>> {
+        let response = self.respond(&request).await;
+        if matches!(response, Err(UNSURE)) && is_resuming_swupdate(&request) {
+            // It tries again only after a connection has failed.
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        let response = response.unwrap_or_else(|(status, text)| {
             let (name, value) = match status {
                 StatusCode::UNAUTHORIZED => (header::WWW_AUTHENTICATE, "Basic realm=\"verge\""),
                 StatusCode::METHOD_NOT_ALLOWED => (header::ALLOW, "GET, HEAD"),
@@ -80,7 +90,7 @@ impl Connection {
             axum::response::IntoResponse::into_response((status, [(name, value)], text))
         });
         *self.files.responses.lock().entry(response.status().as_u16()).or_default() += 1;
-        response
+        Ok(response)
     }
 
     async fn respond(&self, request: &Parts) -> Result<Response<Body>, Failure> {
@@ -148,17 +158,11 @@ impl Connection {
         }
     }
 
-    /// Clients give up after a 404, and a node that is cut off cannot know whether the file exists.
+    /// Clients give up after a 404, and a node that is cut off or behind cannot know whether the file exists.
     fn unknown(&self) -> Failure {
-        let issuers = &self.files.issuers;
-        match issuers.is_empty()
-            || self.files.view(|core| issuers.iter().any(|it| core.reaches(it.key())))
-        {
-            true => (StatusCode::NOT_FOUND, "no such file\n"),
-            false => (
-                StatusCode::SERVICE_UNAVAILABLE,
-                "this node reaches no issuer, and does not know the file\n",
-            ),
+        match self.files.shared.catch_up().settings {
+            Freshness::Current => (StatusCode::NOT_FOUND, "no such file\n"),
+            Freshness::CutOff | Freshness::Behind => UNSURE,
         }
     }
 }

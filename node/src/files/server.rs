@@ -1,7 +1,6 @@
 //! Accepts the HTTP and HTTPS connections of `files.listen`.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Weak};
@@ -170,7 +169,7 @@ async fn run(stream: Watched, tls: Tls, mut connection: Connection) -> io::Resul
     connection.certificate = certificate;
     let connection = &connection;
     let answer = service_fn(|request: hyper::Request<hyper::body::Incoming>| async move {
-        Ok::<_, Infallible>(connection.answer(request.into_parts().0).await)
+        connection.answer(request.into_parts().0).await
     });
     let mut http = http1::Builder::new();
     // SWUpdate looks for header names in this case.

@@ -7,6 +7,7 @@ use std::task::Context;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use verge_broker_core::hub::Hub;
 use verge_broker_core::internal::ToHub;
 use verge_broker_core::shard::api::{HubMail, Ticket};
 use verge_mesh_proto::settings::Setting;
@@ -144,6 +145,16 @@ impl HubMailbox {
 
     pub(crate) fn send(&self, mail: ToHub) {
         self.0.send(mail);
+    }
+
+    /// Has the hub answer a question.
+    pub(crate) fn inspect<T: Send + 'static>(
+        &self,
+        ask: impl FnOnce(&Hub) -> T + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (answer, answered) = oneshot::channel();
+        self.send(ToHub::Inspect(Box::new(move |hub| drop(answer.send(ask(hub))))));
+        answered
     }
 
     pub(crate) fn put_pieces(&self, mail: &mut VecDeque<HubPiece>) {

@@ -511,6 +511,7 @@ impl Driver {
         if !changed.is_empty() {
             (self.settings)(&changed);
         }
+        self.hub.note_settings_applied();
     }
 
     fn find(&mut self, client: ClientKey, answer: oneshot::Sender<Found>, now: Now) {

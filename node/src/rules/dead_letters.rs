@@ -83,6 +83,10 @@ impl DeadLetters {
             .collect()
     }
 
+    pub(crate) fn total(&self) -> u64 {
+        self.0.lock().values().map(|letters| letters.sizes.len() as u64).sum()
+    }
+
     pub(super) fn count(&self, to: &str) -> u64 {
         let to = Destination::parse(to);
         to.and_then(|to| self.0.lock().get(&to).map(|it| it.sizes.len() as u64)).unwrap_or(0)

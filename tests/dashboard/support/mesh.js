@@ -30,7 +30,6 @@ let outside;
 const COMMON = `
 listen = "127.0.0.1:0"
 [settings]
-issuers = ["regional-1"]
 `;
 
 const BROKER = `
@@ -133,6 +132,7 @@ export async function startNode(id, { role = 'rsu', position, seed, token, admin
       position ? `position = "${position}"` : '',
       `[mesh]\ndev = ${!token}`,
       COMMON,
+      `issuers = ["${seed ? 'regional-1' : id}"]`,
       isCloud ? '[lake]\ndir = "lake"' : BROKER,
       '[admin]\nlisten = "127.0.0.1:0"',
       admin,

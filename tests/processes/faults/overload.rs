@@ -101,3 +101,26 @@ fn a_burst_from_another_node_is_kept_for_a_lagging_subscriber_and_does_not_block
     until("all is forwarded", || rsu.get("/api/v1/ledger")["waiting"]["forward_messages"] == 0);
     texts.iter().for_each(|text| assert_eq!(application.next().text(), text));
 }
+
+#[test]
+fn a_disk_that_hangs_is_a_storage_failure_and_its_node_is_replaced_as_backup() {
+    let site = Site::new();
+    let strict = ["session.copies=2", "session.copies_promise=strict", "storage.promise=synced"];
+    let (backup, faults) = Faults::of(&site, site.mesh_node("backup", "regional", &[]));
+    let backup = backup.with(strict).started();
+    let [a, b] =
+        ["a", "b"].map(|name| site.mesh_node(name, "rsu", &[&backup]).with(strict).started());
+    crate::node::linked(&[&backup, &a, &b]);
+    let mut client = Client::v5("client");
+    client.connect(a.mqtt);
+    client.subscribe("t", ExactlyOnce);
+    client.publish("t", "before", ExactlyOnce);
+    client.settle();
+
+    faults.slow_syncs(u8::MAX);
+    client.publish("t", "during", ExactlyOnce);
+    until("the failure shows", || backup.status("/readyz") == Some(503));
+    client.settle();
+    faults.slow_syncs(0);
+    until("it ends", || backup.status("/readyz") == Some(200));
+}

@@ -159,3 +159,26 @@ fn a_subscription_to_what_is_promised_synced_stays_with_its_session() {
     gets(&mut vehicle, 0..3);
     assert!(!other.connect(a.mqtt), "its session was not worth an fsync");
 }
+
+#[test]
+fn the_route_of_a_synced_topic_survives() {
+    let site = Site::new();
+    let mut b = unit(&site, "b", &[]).started();
+    let (a, faults) = Faults::of(&site, unit(&site, "a", &[&b]));
+    let mut a = a.started();
+    linked(&[&a, &b]);
+    let mut car = Client::v5("car");
+    car.connect(b.mqtt);
+    car.subscribe("cmd/car", QoS::AtLeastOnce);
+    routed(&a, "cmd/car", &b);
+    crate::time::pause(crate::time::millis(1_000));
+    car.vanish();
+    b.kill();
+    faults.cut_power(&mut a);
+    a.start();
+    publish(&a, "cmd/car", 0..3);
+    assert_eq!(a.metric("verge_custody_held", "forward_log_messages"), 3);
+    b.start();
+    car.connect(b.mqtt);
+    gets(&mut car, 0..3);
+}

@@ -17,6 +17,8 @@ pub enum Channel {
     Files = 1,
     /// Shadows and jobs.
     Things = 2,
+    /// What a node holds for others.
+    Custody = 3,
 }
 
 /// What happens on channels. Between `Up` and `Down`, each channel's frames arrive in order.
@@ -32,11 +34,11 @@ pub enum ChannelEvent {
 }
 
 impl Channel {
-    const ALL: [Self; 3] = [Self::Queues, Self::Files, Self::Things];
+    const ALL: [Self; 4] = [Self::Queues, Self::Files, Self::Things, Self::Custody];
 
     fn lane(self) -> Lane {
         match self {
-            Self::Queues | Self::Things => Lane::Telemetry,
+            Self::Queues | Self::Things | Self::Custody => Lane::Telemetry,
             Self::Files => Lane::Bulk,
         }
     }

@@ -135,6 +135,8 @@ impl MeshCore {
     /// Asks the session's homes who owns it; answers with
     /// [`Output::Lookup`](crate::Output::Lookup), at once if there is nobody to ask.
     pub fn lookup(&mut self, ticket: u64, client: ClientKey, now: Now) {
+        self.membership.review_joining(now.mono);
+        self.registry.note_joining(self.membership.is_joining());
         let deadline = now.mono + self.lookup_wait;
         self.registry.lookup(
             ticket,

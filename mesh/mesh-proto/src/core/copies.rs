@@ -21,12 +21,18 @@ impl MeshCore {
     /// its part to several.
     #[must_use]
     pub fn choose_buddy(&self) -> Option<NodeKey> {
+        self.backup_candidates().next()
+    }
+
+    /// All nodes that could, the best first.
+    #[doc(hidden)]
+    pub fn backup_candidates(&self) -> impl Iterator<Item = NodeKey> {
         let reached = |node| {
             self.membership.is_up(node)
                 && LinkKind::ALL.into_iter().all(|kind| self.fx.established(node, kind))
         };
         let candidates = self.membership.candidates();
-        buddies(self.own.key(), candidates).into_iter().find(|node| reached(*node))
+        buddies(self.own.key(), candidates).into_iter().filter(move |node| reached(*node))
     }
 
     /// How far the log of a class for a peer is.

@@ -1,6 +1,6 @@
 //! Decommissions nodes that will not return.
 
-use verge_model::{Millis, NodeKey};
+use verge_model::{Millis, NodeId, NodeKey};
 
 use super::MeshCore;
 use crate::crdt::routes::OwnRoutes;
@@ -33,6 +33,20 @@ impl MeshCore {
         }
         self.own_routes.truncate();
         self.regions.logs().for_each(OwnRoutes::truncate);
+    }
+
+    /// Members that have been away for half of `mesh.forget_after`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn soon_forgotten(&mut self, now: Millis) -> Vec<NodeId> {
+        self.membership.soon_overdue(now)
+    }
+
+    /// The Wills that this node keeps for nodes that are down.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn orphaned_wills(&self) -> usize {
+        self.wills.orphaned()
     }
 
     /// Nodes that were forgotten.
@@ -74,6 +88,7 @@ impl MeshCore {
         self.registry.forget_reminders(node);
         self.receivers.forget(node, &mut self.fx);
         self.senders.forget(node, &mut self.fx);
+        self.release_held(node);
         self.flushes.forget(node);
         self.sweeps.forget(node);
         // It begins anew, since there may be no carrier any more.

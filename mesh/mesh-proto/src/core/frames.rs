@@ -27,6 +27,10 @@ impl MeshCore {
             }
             Ok(Some(LinkFrame::Warnings(body))) => return self.warnings = Some((peer, body)),
             Ok(Some(LinkFrame::Grant(body))) => return self.take_grant(peer, &body, now),
+            Ok(Some(LinkFrame::NewDisk(step))) => {
+                self.take_new_disk_step(peer, step, now.mono);
+                Ok(())
+            }
             Ok(Some(LinkFrame::Channel { number, body })) => {
                 return self.take_on_channel(peer, number, body);
             }
@@ -101,6 +105,8 @@ impl MeshCore {
                 }
             }
             Frame::Service(service) => {
+                // Every release sends this frame on a new link, after its summary.
+                self.settings.note_summarised(peer);
                 self.membership.handle_service(peer, service, fx);
                 self.refresh_homes();
             }
@@ -165,6 +171,7 @@ impl MeshCore {
                 let life = self.greeted.get(&peer).map(|info| (info.incarnation, info.log_id));
                 self.replicas.clocks.handle_clock(peer, life.unwrap_or_default(), theirs);
             }
+            Frame::RouteOps(_) | Frame::RouteChunk(_) if self.new_disks.holds_for(peer) => {}
             Frame::RouteOps(ops) => {
                 self.flushes.touch();
                 return self.replicas.handle_ops(peer, ops, fx);

@@ -171,9 +171,11 @@ impl MeshCore {
         self.note_channel_link(peer, kind, true);
         let (shares, life) = (self.shares_sessions_with(&info), info.incarnation);
         let before = self.membership.info(peer).map(|before| before.log_id);
-        if shares && before.is_some_and(|log_id| log_id != info.log_id) {
+        let has_new_disk = before.is_some_and(|log_id| log_id != info.log_id);
+        if shares && has_new_disk {
             self.registry.disk_replaced(peer, now.mono);
         }
+        self.review_disk(peer, kind, has_new_disk, now.mono);
         self.membership.greeted(&info, now.mono, &mut self.fx);
         let mut behind = self.membership.hear_of_self(known_incarnation, now.mono);
         self.receivers.peer_up(peer, info.log_id, &mut self.fx);
@@ -255,6 +257,7 @@ impl MeshCore {
                 self.flushes.peer_down(peer);
                 self.wills.peer_down(peer);
                 self.settings.peer_down(peer);
+                self.new_disks.link_down(peer);
                 self.registry.peer_down(peer, &mut self.fx);
             }
         }

@@ -25,6 +25,7 @@ mod forget;
 mod frames;
 mod grants;
 mod links;
+mod new_disk;
 mod relay;
 mod relay_pace;
 mod settings;
@@ -85,6 +86,7 @@ pub struct MeshCore {
     wills: Wills,
     wall_clocks: WallClocks,
     settings: Settings,
+    new_disks: new_disk::NewDisks,
     reviewed: grants::Reviewed,
     /// From when a member that was not heard of since the start is taken to be away.
     settled_at: Millis,
@@ -196,6 +198,7 @@ impl MeshCore {
             clock_due: now.mono + CLOCK_PERIOD,
             counters: Counters::default(),
             settings: Settings::default(),
+            new_disks: <_>::default(),
             reviewed: <_>::default(),
             twins: BTreeMap::new(),
             sought: BTreeMap::new(),
@@ -262,6 +265,7 @@ impl MeshCore {
         self.receivers.tell_time(now.mono);
         self.membership.handle_timeout(now.mono, &mut self.fx);
         self.registry.handle_timeout(now.mono, &mut self.fx);
+        self.report_offered();
         self.flushes.handle_timeout(now.mono, &mut self.fx);
         self.sweeps.handle_timeout(now.mono);
         self.carries.handle_timeout();

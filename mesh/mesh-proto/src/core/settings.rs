@@ -32,6 +32,17 @@ impl MeshCore {
         self.settings.poll_changed()
     }
 
+    /// The linked peers, each with whether this node has had all its settings. `None` if that is no news.
+    #[doc(hidden)]
+    pub fn poll_settings_progress(&mut self) -> Option<Vec<(NodeKey, bool)>> {
+        std::mem::take(&mut self.settings.has_progress).then(|| {
+            self.fx
+                .peers(LinkKind::Fast)
+                .map(|peer| (peer, self.settings.has_matched(peer)))
+                .collect()
+        })
+    }
+
     pub(super) fn close_revoked(&mut self, now: Now) {
         self.review_grants(now);
         let linked = self.greeted.keys().copied();

@@ -35,6 +35,8 @@ pub(crate) struct Senders {
     windows: BTreeMap<(NodeKey, Class), Window>,
     /// Windows that may have something to send or read.
     touched: BTreeSet<(NodeKey, Class)>,
+    /// Peers that take no messages yet.
+    held: BTreeSet<NodeKey>,
     /// Records that no frame can carry; they are given up.
     oversized: u64,
 }
@@ -76,7 +78,14 @@ struct Reading {
 
 impl Senders {
     pub(crate) fn new(log_id: u64, life: Incarnation) -> Self {
-        Self { log_id, life, windows: BTreeMap::new(), touched: BTreeSet::new(), oversized: 0 }
+        Self {
+            log_id,
+            life,
+            windows: BTreeMap::new(),
+            touched: BTreeSet::new(),
+            held: BTreeSet::new(),
+            oversized: 0,
+        }
     }
 
     pub(crate) fn restore(&mut self, bounds: ForwardBounds) {
@@ -135,6 +144,15 @@ impl Senders {
         if let Some(window) = self.windows.get_mut(&(peer, class)) {
             window.flow = None;
         }
+    }
+
+    pub(crate) fn hold(&mut self, peer: NodeKey) {
+        self.held.insert(peer);
+    }
+
+    pub(crate) fn release(&mut self, peer: NodeKey) {
+        self.held.remove(&peer);
+        self.touched.extend(Class::ALL.map(|class| (peer, class)));
     }
 
     /// A row is committed.
@@ -201,6 +219,9 @@ impl Senders {
     /// `others`: how many other nodes there are.
     pub(crate) fn push(&mut self, others: usize, fx: &mut Effects) {
         for (peer, class) in std::mem::take(&mut self.touched) {
+            if class != Class::Copies && self.held.contains(&peer) {
+                continue;
+            }
             let Some(window) = self.windows.get_mut(&(peer, class)) else { continue };
             let Some(flow) = &mut window.flow else { continue };
             let bytes_max = match fx.is_relayed(peer, Lane::of(class).link()) {

@@ -20,6 +20,7 @@ mod departed;
 mod dialer;
 mod hearsay;
 mod identity;
+mod joining;
 mod links;
 mod overdue;
 mod service;
@@ -38,6 +39,7 @@ use self::departed::Departed;
 use self::dialer::{Dialer, Target};
 use self::hearsay::Inquiries;
 use self::identity::Identity;
+use self::joining::Joining;
 use self::overdue::Patience;
 pub use self::state::MemberState;
 use self::state::Standing;
@@ -95,6 +97,9 @@ pub(crate) struct Membership {
     inquiries: Inquiries,
     joins: BTreeMap<SocketAddr, Join>,
     pub(crate) is_only_seed: bool,
+    /// It joins host names, which may not have resolved yet.
+    pub(crate) has_seed_names: bool,
+    joining: Joining,
     quarantined: BTreeMap<NodeKey, Millis>,
     /// When this node last got its first link.
     came: Millis,
@@ -155,6 +160,8 @@ impl Membership {
             inquiries: Inquiries::default(),
             joins: BTreeMap::new(),
             is_only_seed: config.join == [config.advertise],
+            has_seed_names: false,
+            joining: if restored.is_empty() { Joining::Alone } else { Joining::Done },
             quarantined: BTreeMap::new(),
             came: now,
             announce_due: now + ANNOUNCE_PERIOD,
@@ -295,6 +302,7 @@ impl Membership {
         }
         self.pump(now, fx);
         self.dial_due(now, fx);
+        self.review_joining(now);
     }
 
     pub(crate) fn poll_timeout(&self) -> Millis {

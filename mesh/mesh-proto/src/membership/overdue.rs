@@ -29,7 +29,15 @@ impl Patience {
 impl Membership {
     /// Who is to be forgotten. It is asked at even intervals.
     pub(crate) fn overdue(&mut self, now: Millis) -> Vec<NodeId> {
-        let Some(length) = self.patience.length else { return Vec::new() };
+        self.patience.length.map(|length| self.away_for(length, now)).unwrap_or_default()
+    }
+
+    /// Who has used up half of that time.
+    pub(crate) fn soon_overdue(&mut self, now: Millis) -> Vec<NodeId> {
+        self.patience.length.map(|length| self.away_for(length / 2, now)).unwrap_or_default()
+    }
+
+    fn away_for(&mut self, length: Duration, now: Millis) -> Vec<NodeId> {
         // Who said good-bye is not on the other side of a cut.
         let is_silent = |member: &&Member| member.standing.state() == MemberState::Down;
         let silent = self.members.values().filter(is_silent).count();

@@ -11,7 +11,7 @@
 //! Summary(digest) ─▶
 //!                 ◀─ AskBuckets
 //! Buckets(digests) ─▶
-//!                 ◀─ Ask(bucket, the hashes it has)     once per differing bucket and page
+//!                 ◀─ Ask(bucket, the hashes it has)     once per differing bucket and page, many at a time
 //! Settings(page)   ─▶
 //! ```
 //!
@@ -23,6 +23,7 @@ mod table;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,6 +49,10 @@ const ANNOUNCE_PERIOD: Duration = Duration::from_millis(100);
 /// A unit with more peers than this waits so long before it announces a change. The servers have told
 /// everybody by then, so that no node pulls it from hundreds of peers at once.
 const AMONG_MANY: (usize, Duration) = (32, Duration::from_secs(5));
+
+/// Pages that are asked for at once from one peer: at first, and while they are small.
+const ASKED: RangeInclusive<usize> = 8..=32;
+const SMALL_PAGE_BYTES: usize = 4 * 1024;
 
 /// A step of the exchange.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +89,10 @@ pub(crate) struct Settings {
     pub(crate) grants: Arc<crate::grants::Grants>,
     revoked: BTreeSet<NodeKey>,
     pulls: BTreeMap<NodeKey, Pull>,
+    /// The peers whose settings this node has had since their links came up.
+    matched: BTreeSet<NodeKey>,
+    /// Whether those or the links have changed since the driver last asked.
+    pub(crate) has_progress: bool,
     /// Changes that the driver has not taken yet.
     changed: VecDeque<Setting>,
     must_announce: bool,
@@ -97,10 +106,21 @@ pub(crate) struct Settings {
 /// A pull from one peer.
 #[derive(Debug, Default)]
 struct Pull {
-    /// Buckets to ask for, with the peer's digest. The last is being asked for.
+    /// Buckets to ask for, with the peer's digest.
     buckets: Vec<(u8, u64)>,
+    /// Those whose pages are awaited. The peer answers in order.
+    asked: VecDeque<u8>,
+    /// How many pages in a row were small.
+    small_pages: usize,
     /// The peer announced another change meanwhile.
     again: bool,
+}
+
+impl Pull {
+    fn ask(&mut self, peer: NodeKey, bucket: u8, after: String, table: &Table, fx: &mut Effects) {
+        self.asked.push_back(bucket);
+        send(peer, SettingsFrame::Ask { bucket, has: table.hashes(bucket, &after), after }, fx);
+    }
 }
 
 impl Settings {
@@ -144,6 +164,17 @@ impl Settings {
 
     pub(crate) fn peer_down(&mut self, peer: NodeKey) {
         self.pulls.remove(&peer);
+        self.matched.remove(&peer);
+        self.has_progress = true;
+    }
+
+    /// A peer has sent its first summary by now, unless it has no settings.
+    pub(crate) fn note_summarised(&mut self, peer: NodeKey) {
+        self.has_progress |= self.pulls.contains_key(&peer) || self.matched.insert(peer);
+    }
+
+    pub(crate) fn has_matched(&self, peer: NodeKey) -> bool {
+        self.matched.contains(&peer)
     }
 
     /// Applies and stores a setting that is verified or was issued here, if it is the newest.
@@ -175,7 +206,7 @@ impl Settings {
                 // Pulls from several peers start at different buckets, and so share the work.
                 let start = (peer.0 as usize % BUCKETS).min(pull.buckets.len());
                 pull.buckets.rotate_left(start);
-                self.pull_next(peer, String::new(), fx);
+                self.pull_next(peer, fx);
             }
             SettingsFrame::Ask { bucket, after, has } => {
                 let (page, more) = self.table.page(bucket, &after, &has.into_iter().collect());
@@ -184,13 +215,18 @@ impl Settings {
             SettingsFrame::Settings { page, more } => {
                 let Some(pull) = self.pulls.get_mut(&peer) else { return };
                 let after = page.last().filter(|_| more).map(|last| last.key.clone());
-                if after.is_none() {
-                    pull.buckets.pop();
+                let Some(bucket) = pull.asked.pop_front() else { return };
+                let bytes: usize =
+                    page.iter().flat_map(|it| &it.value).map(|value| value.len()).sum();
+                pull.small_pages =
+                    if bytes <= SMALL_PAGE_BYTES && !more { pull.small_pages + 1 } else { 0 };
+                if let Some(after) = after {
+                    pull.ask(peer, bucket, after, &self.table, fx);
                 }
                 for setting in page {
                     self.receive(peer, setting, fx);
                 }
-                self.pull_next(peer, after.unwrap_or_default(), fx);
+                self.pull_next(peer, fx);
             }
         }
     }
@@ -238,19 +274,25 @@ impl Settings {
         send(peer, SettingsFrame::AskBuckets, fx);
     }
 
-    /// Asks for the next page that may differ, or ends the pull.
-    fn pull_next(&mut self, peer: NodeKey, mut after: String, fx: &mut Effects) {
+    /// Asks for the next buckets that differ, or ends the pull.
+    fn pull_next(&mut self, peer: NodeKey, fx: &mut Effects) {
+        // A node that asked every peer for as much would get each setting many times.
+        let is_second =
+            self.pulls.iter().any(|(other, pull)| *other != peer && pull.asked.len() > 1);
         let Some(pull) = self.pulls.get_mut(&peer) else { return };
-        while let Some(&(bucket, theirs)) = pull.buckets.last() {
+        while pull.asked.len()
+            < if is_second { 1 } else { (ASKED.start() + pull.small_pages).min(*ASKED.end()) }
+            && let Some((bucket, theirs)) = pull.buckets.pop()
+        {
             if theirs != 0 && theirs != self.table.bucket_digest(bucket) {
-                let has = self.table.hashes(bucket, &after);
-                return send(peer, SettingsFrame::Ask { bucket, after, has }, fx);
+                pull.ask(peer, bucket, String::new(), &self.table, fx);
             }
-            pull.buckets.pop();
-            after.clear();
         }
-        if self.pulls.remove(&peer).is_some_and(|pull| pull.again) {
-            self.begin_pull(peer, fx);
+        if pull.asked.is_empty() {
+            self.has_progress |= self.matched.insert(peer);
+            if self.pulls.remove(&peer).is_some_and(|pull| pull.again) {
+                self.begin_pull(peer, fx);
+            }
         }
     }
 }

@@ -64,6 +64,8 @@ impl Features {
     pub(crate) const WARNINGS: Self = Self(4);
     /// It reads the frames of [channels](crate::Channel).
     pub(crate) const CHANNELS: Self = Self(8);
+    /// With a new disk, it says when its sessions are back.
+    pub(crate) const NEW_DISK: Self = Self(16);
 
     pub(crate) fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0

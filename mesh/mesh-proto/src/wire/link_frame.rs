@@ -9,6 +9,19 @@ const WALL_CLOCK: u8 = 36;
 const WARNINGS: u8 = 41;
 const GRANT: u8 = 42;
 const CHANNEL: u8 = 48;
+const NEW_DISK: u8 = 49;
+
+/// A step of the exchange in `core/new_disk.rs`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NewDiskStep {
+    Holding = 0,
+    Offered = 1,
+    Ready = 2,
+}
+
+impl NewDiskStep {
+    const ALL: [Self; 3] = [Self::Holding, Self::Offered, Self::Ready];
+}
 
 /// A frame, with its body as `B` if another module encodes that.
 #[derive(Debug, PartialEq)]
@@ -21,6 +34,7 @@ pub(crate) enum LinkFrame<B = Bytes> {
     Warnings(B),
     /// The sender's grant, as a setting.
     Grant(B),
+    NewDisk(NewDiskStep),
     /// A frame of the [`Channel`](crate::Channel) with this number.
     Channel {
         number: u8,
@@ -32,6 +46,7 @@ impl<B: AsRef<[u8]>> LinkFrame<B> {
     pub(crate) fn encode(&self) -> Bytes {
         let (head, body): (&[u8], _) = match self {
             Self::Released(frame) => return frame.encode(),
+            Self::NewDisk(step) => return vec![NEW_DISK, *step as u8].into(),
             Self::WallClock(body) => (&[WALL_CLOCK], body),
             Self::Warnings(body) => (&[WARNINGS], body),
             Self::Grant(body) => (&[GRANT], body),
@@ -48,6 +63,9 @@ impl LinkFrame {
         Ok(match *bytes {
             [WALL_CLOCK, ..] => Some(Self::WallClock(bytes.slice(1..))),
             [WARNINGS, ..] => Some(Self::Warnings(bytes.slice(1..))),
+            [NEW_DISK, step, ..] => {
+                NewDiskStep::ALL.get(usize::from(step)).copied().map(Self::NewDisk)
+            }
             [GRANT, ..] => Some(Self::Grant(bytes.slice(1..))),
             [CHANNEL, number, ..] => Some(Self::Channel { number, body: bytes.slice(2..) }),
             _ => Frame::decode(bytes)?.map(Self::Released),

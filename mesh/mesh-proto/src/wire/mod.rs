@@ -24,7 +24,7 @@ pub use frame::{
 };
 pub(crate) use hello::Features;
 pub use hello::{Hello, Received, RouteHead};
-pub(crate) use link_frame::LinkFrame;
+pub(crate) use link_frame::{LinkFrame, NewDiskStep};
 pub use registry::{
     Beginning, BucketDigests, BucketKeys, BucketTags, GroupDigests, LookupAsk, LookupReply,
     RegistryAck, RegistryForget, RegistryItem, RegistryPut, RepairEntries, RepairWants,

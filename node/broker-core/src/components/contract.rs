@@ -10,6 +10,7 @@ use verge_storage::Batch;
 use verge_storage::internal::meta::Rows;
 
 use super::queues::QueueRows;
+use crate::custody::Part;
 use crate::mail::ToShard;
 use crate::shard::api::ShardIndex;
 use crate::shared::NodeShared;
@@ -26,6 +27,9 @@ pub(crate) trait Component {
 
     /// Its registered rows in the family `meta`.
     const ROWS: &'static [Rows];
+
+    /// Under which name a drain waits for what it holds. `None` if the forward logs have that too.
+    const PART: Option<Part>;
 
     /// What a frame asks this node to take.
     type Item<'a>;

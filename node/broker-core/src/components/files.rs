@@ -9,6 +9,7 @@ use verge_model::{Millis, NodeKey};
 use verge_storage::internal::meta::Rows;
 
 use super::{Carrier, Component, Context, Inbound, NEVER, Peer};
+use crate::custody::Part;
 use crate::shared::NodeShared;
 
 /// The driver of a node's files.
@@ -34,6 +35,7 @@ impl Component for Files {
     const NAME: &'static str = "files";
     /// Chunks are files beside the store.
     const ROWS: &'static [Rows] = &[];
+    const PART: Option<Part> = Some(Part::Files);
 
     type Item<'a> = ();
 

@@ -17,13 +17,14 @@ use verge_storage::internal::meta::Rows;
 
 pub(crate) use self::contract::{Carrier, Component, Context, Effect, Inbound, NEVER, Peer};
 pub use self::files::FileHost;
+use crate::custody::Holdings;
 use crate::shared::NodeShared;
 
 pub(crate) struct Components {
     warnings: warnings::Warnings,
     pub(crate) queues: queues::WorkQueues,
     pub(crate) files: files::Files,
-    things: things::Things,
+    pub(crate) things: things::Things,
 }
 
 /// An array of the expression's value for each component.
@@ -87,6 +88,17 @@ impl Components {
     #[inline]
     pub(crate) fn poll_timeout(&self) -> Millis {
         each!(self, |one| one.poll_timeout()).into_iter().fold(NEVER, Millis::min)
+    }
+
+    pub(crate) fn holdings(&self, shared: &NodeShared) -> Holdings {
+        fn add<C: Component>(component: &C, shared: &NodeShared, held: &mut Holdings) {
+            if let Some(part) = C::PART {
+                held[part] += component.status(shared).held;
+            }
+        }
+        let mut held = Holdings::default();
+        each!(self, |one| add(one, shared, &mut held));
+        held
     }
 
     pub(crate) fn reports(&self, shared: &NodeShared) -> Vec<Report> {

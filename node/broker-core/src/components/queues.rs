@@ -12,6 +12,7 @@ use verge_storage::internal::meta::{self, Rows};
 use verge_storage::record::MessageRecord;
 
 use super::{Carrier, Component, Context, Effect, Inbound, NEVER, Peer};
+use crate::custody::Part;
 use crate::ledger::{DropReason, Opened, Settled};
 use crate::mail::ToShard;
 use crate::origin_check::{self};
@@ -122,6 +123,7 @@ impl WorkQueues {
 impl Component for WorkQueues {
     const NAME: &'static str = "work queues";
     const ROWS: &'static [Rows] = &[meta::WORK_QUEUES];
+    const PART: Option<Part> = Some(Part::WorkQueues);
 
     type Item<'a> = Transfer<'a>;
 

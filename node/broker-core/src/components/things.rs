@@ -12,6 +12,8 @@ use verge_storage::internal::meta::{self, Rows};
 use verge_things::{Members, grant_topic};
 
 use super::{Carrier, Component, Context, Inbound, NEVER, Peer};
+use crate::catch_up::Freshness;
+use crate::custody::Part;
 use crate::shared::NodeShared;
 use crate::things::{Input, ThingService};
 
@@ -33,6 +35,12 @@ impl Things {
         Self { members_due: if shared.things.is_on() { Millis(0) } else { NEVER } }
     }
 
+    pub(crate) fn review_members(&mut self) {
+        if self.members_due != NEVER {
+            self.members_due = Millis(0);
+        }
+    }
+
     fn pass_link(&mut self, input: Input, cx: &Context<'_>) {
         if cx.shared.things.is_on() {
             cx.shared.things.push(input);
@@ -44,6 +52,7 @@ impl Things {
 impl Component for Things {
     const NAME: &'static str = "shadows and jobs";
     const ROWS: &'static [Rows] = &[meta::THINGS];
+    const PART: Option<Part> = Some(Part::Shadows);
 
     type Item<'a> = Change<'a>;
 
@@ -97,7 +106,7 @@ impl Component for Things {
 
     fn handle_timeout(&mut self, cx: &mut Context<'_>) {
         self.members_due = cx.now.mono + MEMBERS_PERIOD;
-        pass_members(&cx.shared.things, cx.core);
+        pass_members(&cx.shared.things, cx.core, cx.shared.catch_up().settings);
     }
 
     fn poll_timeout(&self) -> Millis {
@@ -124,7 +133,7 @@ impl Component for Things {
 }
 
 /// Call it when all channel events are passed, or a linked replica would count as one that takes no part.
-fn pass_members(things: &ThingService, core: &MeshCore) {
+fn pass_members(things: &ThingService, core: &MeshCore, settings: Freshness) {
     let (all, mut members) = (core.members(), Members::default());
     let (mut linked, mut missing) = (0, 0);
     for member in &all {
@@ -139,6 +148,8 @@ fn pass_members(things: &ThingService, core: &MeshCore) {
             None => members.misses_replica |= member.up,
         }
     }
+    members.has_outdated_jobs = settings == Freshness::Behind;
+    members.may_lack_jobs = settings != Freshness::Current;
     members.is_regional = core.own().role == Role::Regional;
     members.has_joined =
         !all.is_empty() || core.is_only_seed() || things.settings().is_some_and(|it| !it.has_seeds);

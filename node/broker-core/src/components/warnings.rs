@@ -9,6 +9,7 @@ use verge_warnings::record::{Record, encode};
 use verge_warnings::repair::{Output, Repair};
 
 use super::{Carrier, Component, Context, Effect, Inbound, NEVER, Peer};
+use crate::custody::Part;
 use crate::record::{ForwardRecord, message_to_record};
 use crate::router::ForwardTargets;
 use crate::shared::NodeShared;
@@ -51,6 +52,7 @@ impl Warnings {
 impl Component for Warnings {
     const NAME: &'static str = "warnings";
     const ROWS: &'static [Rows] = &[meta::WARNINGS];
+    const PART: Option<Part> = None;
 
     type Item<'a> = &'a Record;
 

@@ -12,6 +12,7 @@
 //! were made here. [`hub::copies`](crate::hub) chooses the backup node, and tracks when its
 //! replicas are complete and what waits for them.
 
+pub(crate) mod damage;
 pub mod record;
 
 use std::collections::BTreeSet;

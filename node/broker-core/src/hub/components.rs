@@ -57,6 +57,11 @@ impl Hub {
         if !matches!(event, ChannelEvent::Frame(_, channel, _) if channel != Channel::Files) {
             self.file_sink.iter_mut().for_each(|sink| sink(&event, &self.core));
         }
+        if let ChannelEvent::Up(peer) | ChannelEvent::Down(peer) = event {
+            self.review_reports_to(peer, now);
+        } else if let ChannelEvent::Frame(peer, Channel::Custody, body) = &event {
+            return self.take_report(*peer, body, now);
+        }
         self.with_components(now, |all, cx| match event {
             ChannelEvent::Up(peer) => all.handle_link_up(peer, LinkKind::Bulk, cx),
             ChannelEvent::Down(peer) => all.handle_link_down(peer, LinkKind::Bulk, cx),

@@ -8,7 +8,7 @@
 //!           all writes go there
 //! ```
 //!
-//! A backup node that is declared dead is replaced if another node exists, and the replacement is
+//! A backup node that is dead or stores nothing is replaced if another node exists, and the replacement is
 //! sent everything from the start. Whatever waits for replication then waits for the replacement. A
 //! backup node that is only partitioned, or that restarts, keeps its role: its log resumes unless
 //! either side has lost part of it.
@@ -19,6 +19,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use verge_mesh_proto::Lane;
 use verge_mesh_proto::NodeInfo;
 use verge_model::{Class, Millis, Mutation, NodeKey, Now};
 use verge_storage::key::{CopiedLog, KeyRange};
@@ -39,6 +40,9 @@ const CHOOSE_AFTER: Duration = Duration::from_secs(1);
 /// How long a buddy is found dead before another takes its place, which is told all sessions: longer than
 /// a node needs to start again.
 const REPLACE_AFTER: Duration = Duration::from_secs(5);
+
+/// How long a backup node that is up may store none of its changes before it counts as dead.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// Changes that wait for a dead buddy where there is no other node; with more it is told all when it is
 /// back, which is less.
@@ -68,6 +72,9 @@ pub(super) struct Buddy {
     due: Millis,
     /// Since when there is none that lives.
     lost_since: Option<Millis>,
+    /// How far it had stored its log when it last made progress, and when that was.
+    stored: u64,
+    stored_at: Millis,
     /// Peers that know what they have.
     told: BTreeSet<NodeKey>,
     /// What waits until it is elsewhere, by shard, and last the hub's own; oldest first.
@@ -149,19 +156,31 @@ impl Hub {
             return;
         }
         self.buddy.due = now.mono + WATCH_PERIOD;
+        let place =
+            self.buddy.node().map(|it| self.core.log_place(it, Class::Copies)).unwrap_or_default();
+        let is_linked = self
+            .buddy
+            .node()
+            .is_some_and(|it| self.core.is_linked(it, Lane::of(Class::Copies).link()));
+        if place.acked == place.last || place.acked != self.buddy.stored || !is_linked {
+            (self.buddy.stored, self.buddy.stored_at) = (place.acked, now.mono);
+        }
+        let stalled =
+            self.buddy.node().filter(|_| self.buddy.stored_at + STALLED_AFTER <= now.mono);
         // A node that starts sees others one after the other.
         let patience = match self.buddy.node() {
             None => Some(CHOOSE_AFTER),
             Some(buddy) if ![0, self.buddy.disk].contains(&self.disk_of(buddy)) => {
                 Some(Duration::ZERO)
             }
-            Some(buddy) => (!self.core.is_up(buddy)).then_some(REPLACE_AFTER),
+            Some(buddy) => (!self.core.is_up(buddy) || stalled.is_some()).then_some(REPLACE_AFTER),
         };
         let since = patience.map(|_| self.buddy.lost_since.unwrap_or(now.mono));
         self.buddy.lost_since = since;
         let lost = patience.zip(since).is_some_and(|(wait, since)| now.mono >= since + wait);
-        if lost && let Some(next) = self.core.choose_buddy() {
-            self.buddy.lost_since = None;
+        let next = lost.then(|| self.core.backup_candidates().find(|it| Some(*it) != stalled));
+        if let Some(next) = next.flatten() {
+            (self.buddy.lost_since, self.buddy.stored_at) = (None, now.mono);
             self.begin_copies(next);
         } else if lost {
             self.give_up_far_behind();

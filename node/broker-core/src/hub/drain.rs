@@ -70,6 +70,7 @@ impl Hub {
                     }
                 }
                 CoreOutput::RemoteRoutes { origin, added, removed } => {
+                    self.promise_routes(&added);
                     self.shared.router.set_remote(origin, &added, &removed);
                 }
                 CoreOutput::RemoteHead { origin, head } => {
@@ -81,6 +82,7 @@ impl Hub {
                 },
                 CoreOutput::Relayed { kind: LinkKind::Bulk, .. } => {}
                 CoreOutput::RegionRoutes { region, added, removed } => {
+                    self.promise_routes(&added);
                     self.shared.router.set_region(region, &added, &removed);
                 }
                 CoreOutput::RegionReach { region, reachable } => {

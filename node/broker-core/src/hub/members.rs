@@ -17,6 +17,7 @@ impl Hub {
 
     pub(super) fn forgotten(&mut self, node: NodeKey, messages: u64) {
         self.forget_trails(node);
+        self.give_up_holdings(node);
         self.shared.peer_clocks.forget(node);
         self.shared.warnings().set_clock_lead(self.shared.peer_clocks.lead());
         tracing::warn!(peer = %node, messages, "node decommissioned; its messages are dropped");

@@ -10,6 +10,7 @@
 
 mod afar;
 pub mod api;
+mod catch_up;
 mod components;
 mod copies;
 mod deferred;
@@ -19,6 +20,7 @@ mod live;
 mod lookup;
 mod members;
 mod repair;
+pub(crate) mod reports;
 pub(crate) mod restate;
 mod routes;
 mod take_back;
@@ -52,6 +54,7 @@ pub(crate) use self::trail::WILL_HOPS;
 use crate::components::queues::QueueRows;
 use crate::components::{Carrier, Components, Inbound};
 use crate::copies::Elsewhere;
+use crate::full_routes::OwnMarkers;
 use crate::ledger::Qos0Drop;
 use crate::mail::{Actions, HubAction, ToHub};
 use crate::planner::{Deliveries, Planner};
@@ -91,6 +94,9 @@ pub struct Hub {
     live: Live,
     trails: Trails,
     components: Components,
+    full: OwnMarkers,
+    reports: reports::Reports,
+    progress: catch_up::Progress,
     /// Set only by a driver of the released interface.
     pub(crate) file_sink: Option<ChannelSink>,
     /// Shards that have not passed the core's barrier, and this hub if it has not.
@@ -164,12 +170,16 @@ impl Hub {
             buddy: Buddy::default(),
             live: Live::default(),
             trails: Trails::default(),
+            full: <_>::default(),
+            reports: <_>::default(),
+            progress: <_>::default(),
             file_sink: None,
             barrier: 0,
             own_barrier: None,
             outputs: Actions::new(),
         };
         this.core.open_channels();
+        this.core.claim_own_sessions();
         this.shared.wills.restore(this.core.published_wills());
         this.refresh_peers();
         for member in this.core.members() {
@@ -297,6 +307,11 @@ impl Hub {
             ToHub::Queues(mail) => {
                 self.with_components(now, |all, cx| all.queues.handle_mail(mail, cx))
             }
+            ToHub::QueueFull(no, markers) => {
+                self.full.set(no, markers).iter().for_each(|marker| self.announce_full(marker, now))
+            }
+            ToHub::UnclaimedSessions(count) => self.note_unclaimed(count, now),
+            ToHub::Inspect(ask) => ask(self),
             ToHub::Send(to, channel, frame) => self.core.send_on(to, channel, &frame),
         }
         self.drain(now);
@@ -473,6 +488,7 @@ impl Hub {
     /// Says good-bye to the mesh.
     pub fn leave(&mut self, now: Now) {
         self.gather_no_more();
+        self.send_last_report();
         self.core.leave(now);
         self.drain(now);
     }
@@ -484,6 +500,8 @@ impl Hub {
         self.take_deferred(now);
         self.take_back_timeout(now);
         self.watch_buddy(now);
+        self.reports_timeout(now);
+        self.ask_for_own_sessions(now);
         self.drain(now);
     }
 
@@ -496,6 +514,8 @@ impl Hub {
             .places_due()
             .into_iter()
             .chain(self.deferred.poll_timeout())
+            .chain(self.reports.due)
+            .chain(self.own_sessions_due())
             .fold(own, Millis::min);
         self.core.poll_timeout().min(own)
     }

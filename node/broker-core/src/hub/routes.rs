@@ -1,9 +1,14 @@
 //! Tells peers of this node's routes.
 
+use std::sync::Arc;
+
 use verge_model::Now;
 use verge_mqtt_proto::TopicFilter;
+use verge_storage::Promise;
 
 use super::Hub;
+use super::SHARE_PREFIX;
+use crate::full_routes::{Marker, Refuses};
 use crate::router::presence::Presence;
 
 impl Hub {
@@ -35,6 +40,36 @@ impl Hub {
         let outdated = Presence::ALL.into_iter().filter(|other| Some(*other) != presence);
         for marker in outdated.filter_map(|other| other.marker(group)) {
             self.core.remove_route(&marker);
+        }
+        for refuses in Refuses::ALL {
+            self.announce_full(&Marker { filter: group.into(), refuses }, now);
+        }
+    }
+
+    /// Tells peers whether to refuse publishers. A group with a connected member refuses nobody elsewhere.
+    pub(super) fn announce_full(&mut self, marker: &Marker, now: Now) {
+        let Some(route) = marker.route() else { return };
+        let is_served = || {
+            marker.filter.starts_with(SHARE_PREFIX)
+                && self.shared.router.presence(&marker.filter) == Some(Presence::Online)
+        };
+        if self.full.contains(marker) && !is_served() {
+            self.core.add_route(route.shared_text(), now);
+        } else {
+            self.core.remove_route(route.as_str());
+        }
+    }
+
+    /// Stores other nodes' routes like subscriptions. A node that lost one would acknowledge messages
+    /// for it without keeping them.
+    pub(super) fn promise_routes(&mut self, added: &[Arc<str>]) {
+        for route in added {
+            if self.promise == Promise::Synced {
+                break;
+            }
+            if let Ok(filter) = TopicFilter::try_from(Arc::clone(route)) {
+                self.promise = self.shared.rules.subscription_promise(&filter, self.promise);
+            }
         }
     }
 }

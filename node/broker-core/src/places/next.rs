@@ -1,5 +1,6 @@
 //! Chooses the next node for a client that is to leave this one.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use verge_model::internal::hash::avalanche;
@@ -38,6 +39,7 @@ impl Places {
         let known = self.0.read().clone();
         let scheme = listener.split_once("://").map_or("tcp", |(scheme, _)| scheme);
         let region = &known.nodes.get(&known.own?)?.region;
+        let not = BTreeSet::from_iter(not);
         let others = known.nodes.iter().filter(|(node, place)| {
             Some(**node) != known.own && !not.contains(node) && place.region == *region
         });

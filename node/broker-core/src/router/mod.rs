@@ -56,6 +56,7 @@ use verge_model::{ClientId, NodeKey};
 use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
 
+use crate::full_routes::Marker;
 use crate::pressure::Pressure;
 use crate::refusals::Tried;
 use crate::shard::api::{SessionNo, ShardIndex};
@@ -361,13 +362,23 @@ impl Router {
         let mut outcome = RemoteOutcome::default();
         for part in added.chunks(REMOTE_CHANGES_AT_ONCE) {
             for filter in part {
-                outcome.count(table.add_remote(node, filter.clone().into(), &self.settings));
+                match Marker::parse(filter.as_ref()) {
+                    Some(marker) => self.pressure().add_marker(node, marker),
+                    None => {
+                        outcome.count(table.add_remote(node, filter.clone().into(), &self.settings))
+                    }
+                }
             }
             self.changed();
             RwLockWriteGuard::bump(&mut table);
         }
         for part in removed.chunks(REMOTE_CHANGES_AT_ONCE) {
-            part.iter().for_each(|filter| table.remove_remote(node, filter.as_ref()));
+            for filter in part {
+                match Marker::parse(filter.as_ref()) {
+                    Some(marker) => self.pressure().remove_marker(node, &marker),
+                    None => table.remove_remote(node, filter.as_ref()),
+                }
+            }
             self.changed();
             RwLockWriteGuard::bump(&mut table);
         }

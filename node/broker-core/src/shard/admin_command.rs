@@ -1,7 +1,7 @@
 //! The operator's commands that change a shard: its limits, and deletions.
 
 use verge_model::{ClientKey, Now};
-use verge_mqtt_proto::session::{OutboundLimits, StreamTag};
+use verge_mqtt_proto::session::StreamTag;
 use verge_mqtt_proto::{ReasonCode, TopicFilter, TopicName};
 
 use crate::admission::Origin;
@@ -66,10 +66,7 @@ fn configure(shard: &mut Shard, config: ShardConfig, now: Now) {
                 Meter::of(conn, &config.terms, conn.listener.machine.packet_bytes_max, now.mono);
         });
     }
-    let limits = OutboundLimits {
-        messages_max: config.queue_messages_max,
-        bytes_max: config.queue_bytes_max,
-    };
+    let limits = config.queue_in_memory();
     shard.sessions.change_all(|session| session.outbound.set_limits(limits));
     shard.holds.configure(&config, &shard.shared);
     // As after a start, a parked session is checked when it gets a message or is loaded.
@@ -84,7 +81,7 @@ fn configure(shard: &mut Shard, config: ShardConfig, now: Now) {
     shard.listeners = <_>::default();
     // The driver adjusts that one all the time.
     shard.config = ShardConfig { output_bytes_high: shard.config.output_bytes_high, ..config };
-    for no in shard.holds.full.keys().copied().collect::<Vec<_>>() {
+    for no in shard.holds.full.keys().chain(&shard.holds.half_full).copied().collect::<Vec<_>>() {
         shard.note_room(no);
     }
 }

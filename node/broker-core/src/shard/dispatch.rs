@@ -93,6 +93,7 @@ impl Shard {
                 self.shared.liveness.note(now.mono);
                 early::take_previews(self, previews, now);
             }
+            ToShard::ClaimOwnSessions => super::handover::offer::claim_own_sessions(self, now),
             ToShard::QueuesChanged => membership::review_all(self, now),
             ToShard::Offer(offer) => workers::send::take_offer(self, *offer, now),
             ToShard::Things(step) => things::commit(self, *step, now),

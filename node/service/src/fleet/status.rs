@@ -20,13 +20,15 @@ use super::{Fleet, FleetError, Host, certificates};
 use crate::admin::metrics::Families;
 
 /// The kinds of alarm that a node raises about itself.
-const KINDS: [&str; 10] = [
+const KINDS: [&str; 12] = [
     "backlog",
     "certificate",
     "config",
+    "decommission",
     "disk",
     "grant",
     "memory",
+    "queue",
     "region",
     "settings",
     "storage",

@@ -211,7 +211,9 @@ async fn store_grant(
         || Grant::new(Role::Rsu, member.region.unwrap_or_else(|| admin.node.region.clone()));
     let earlier = before.clone().unwrap_or_else(first);
     let drains = !fields.drop_backlog
-        && (!member.node_id.is_empty() || admin.shared.grants.is_offender(node.key()))
+        && (!member.node_id.is_empty()
+            || admin.shared.places.is_forgotten(node.key())
+            || admin.shared.grants.is_offender(node.key()))
         && admin.shared.grants.is_enforced()
         && !admin.fleet()?.issuers().contains(node);
     let mut grant = fields.change(earlier.clone())?;

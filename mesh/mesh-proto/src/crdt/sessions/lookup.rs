@@ -26,6 +26,8 @@ pub(super) struct Lookups {
     unanswered: BTreeMap<u64, Pending>,
     /// Linked nodes that do not acknowledge packets.
     pub(super) silent: BTreeSet<NodeKey>,
+    /// This node may not know the replicas yet.
+    is_joining: bool,
 }
 
 impl Lookups {
@@ -135,7 +137,7 @@ impl Registry {
             abroad: SmallVec::new(),
             units: Vec::new(),
             is_near: false,
-            complete: true,
+            complete: !self.lookups.is_joining,
             has_dead_home: false,
             unheard: None,
             is_heard: is_alone && homes.contains(&self.own),
@@ -203,6 +205,10 @@ impl Registry {
             pending.is_near = owner.is_some_and(|owner| !self.abroad.is_abroad(owner));
         }
         self.answer_if_done(id, fx);
+    }
+
+    pub(crate) fn note_joining(&mut self, is_joining: bool) {
+        self.lookups.is_joining = is_joining;
     }
 
     pub(crate) fn note_silent(&mut self, peer: NodeKey, is_silent: bool, fx: &mut Effects) {

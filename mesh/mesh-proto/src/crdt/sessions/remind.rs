@@ -8,7 +8,7 @@
 //!   |<-RegistryPut--------------------|  and left; messages are planned for it from then on
 //! ```
 //!
-//! A session's first replica offers it first. All replicas then offer whatever the node has not yet
+//! Every replica offers it, since the others may be down, and later offers again what the node has not
 //! claimed. A session that is never offered is claimed when its client connects.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use verge_model::{Claim, Millis, NodeKey};
 
 use super::entry::RegistryEntry;
 use super::registry::Registry;
-use super::table::{TableRow, group_of};
+use super::table::TableRow;
 use crate::effects::Effects;
 use crate::handover::{Body, HandoverFrame, Offer};
 use crate::output::{Lane, LinkKind};
@@ -55,6 +55,18 @@ impl Registry {
         let due = now + TOLD_EVERY;
         let reminder = Reminder { due, round: 0, from: 0, known: BTreeMap::new() };
         self.reminders.0.insert(node, reminder);
+    }
+
+    /// Starts over, if the node is being told.
+    pub(crate) fn remind_anew(&mut self, node: NodeKey, now: Millis) {
+        if self.reminders.0.contains_key(&node) {
+            self.disk_replaced(node, now);
+        }
+    }
+
+    /// Whether a node has been offered each session once.
+    pub(crate) fn has_reminded(&self, node: NodeKey) -> bool {
+        self.reminders.0.get(&node).is_none_or(|reminder| reminder.round > 0)
     }
 
     /// Nobody waits for a node any more.
@@ -101,8 +113,7 @@ impl Registry {
             }
             let Some(claim) = claim_of(row, node) else { continue };
             let known = *reminder.known.entry(row.hash).or_insert(claim);
-            let mut others = self.homes.of(group_of(row.hash)).iter().filter(|home| **home != node);
-            if known == claim && (!is_first || others.next() == Some(&self.own)) {
+            if known == claim {
                 fx.send(node, Lane::Control, &Frame::Handover(offer(row, claim)));
                 told += 1;
             }
@@ -196,17 +207,18 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_told_of_each_session_once_and_again_of_those_it_did_not_claim() {
+    fn each_replica_tells_a_node_of_its_sessions_once_and_again_of_those_it_did_not_claim() {
         let mut homes = HOMES.map(|own| home(own, 200));
-        let mut all = Vec::new();
-        for (registry, fx) in &mut homes {
-            registry.disk_replaced(BACK, Millis(0));
-            all.extend(told(registry, fx, Millis(9_000)));
-        }
-        all.sort();
         let mut wanting: Vec<_> = (0..200).filter(|n| n % 10 > 0).map(client).collect();
         wanting.sort();
-        assert_eq!(all, wanting);
+        for (registry, fx) in &mut homes {
+            registry.disk_replaced(BACK, Millis(0));
+            assert!(!registry.has_reminded(BACK));
+            let mut all = told(registry, fx, Millis(9_000));
+            all.sort();
+            assert_eq!(all, wanting);
+            assert!(registry.has_reminded(BACK));
+        }
         let (registry, fx) = &mut homes[0];
         for number in (0..200).filter(|number| *number != 7) {
             registry.put(&client(number), entry(2, true), fx).unwrap();

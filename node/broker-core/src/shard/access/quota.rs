@@ -14,6 +14,7 @@ use verge_storage::key::OpenKey;
 use verge_storage::{KeyRange, StoreRows as _};
 
 use crate::debts;
+use crate::extension::QueuePolicy;
 use crate::ledger::{DropReason, Settled};
 use crate::realms::{Seat, Usage};
 use crate::shard::api::{SessionNo, ShardIndex};
@@ -157,7 +158,10 @@ impl Shard {
             self.measure_queues(now);
         }
         let session = self.sessions.get(&no)?;
-        if self.tenants.seems_full(no) && is_droppable(session, &entry, &self.shared) {
+        if self.tenants.seems_full(no)
+            && is_droppable(session, &entry, &self.shared)
+            && self.policy_of(no, &entry) != QueuePolicy::Reject
+        {
             nearby::note_dropped((no, &entry.message), &self.shared, &mut self.timers, now);
             let settled = Settled::Dropped(DropReason::QueueFull);
             self.tally.settled(settled, &session.client, &entry.message, &self.shared);

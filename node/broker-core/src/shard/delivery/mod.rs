@@ -153,6 +153,7 @@ impl Shard {
         }
         if filling {
             self.holds.note_queued(no);
+            self.note_grown(no);
             self.note_full(no, now);
             self.note_filling(no, now);
         }

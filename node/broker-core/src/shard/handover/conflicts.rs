@@ -173,7 +173,8 @@ impl Shard {
         }
         // Who starts clean has seen no claim, so that an equal epoch says nothing. Nor does a lesser one, of a
         // session that began where nobody could be asked.
-        let is_unasked = session.entry.as_ref().is_some_and(|entry| entry.is_unasked());
+        let is_unasked = session.entry.as_ref().is_some_and(|entry| entry.is_unasked())
+            && !self.takeovers.get(client).is_some_and(|it| it.replaces(ours));
         let is_equal = winner.epoch == ours.epoch;
         let stays = match clean {
             true => session.pending.is_some() || session.conn.is_some() && is_unasked && !is_equal,

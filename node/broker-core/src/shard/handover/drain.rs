@@ -19,9 +19,10 @@ use verge_storage::{Family, Key as _, KeyRange};
 
 use crate::parked::Counted;
 use crate::places::{ANY_LISTENER, Next};
-use crate::shard::api::{ConnId, SessionNo, ShardIndex};
+use crate::shard::api::{ConnId, SessionNo, ShardConfig, ShardIndex};
 use crate::shard::connection::Phase;
 use crate::shard::{Shard, Timer};
+use crate::shared::NodeShared;
 
 /// How often the next ones are told.
 const TICK: Duration = Duration::from_millis(20);
@@ -130,6 +131,12 @@ impl Drain {
         self.0.as_ref().is_some_and(|draining| draining.plan.ends)
     }
 
+    /// How long a sealed segment keeps its routes for QoS 0 in transit. A drain waits for that.
+    pub(super) fn linger(&self, config: &ShardConfig) -> Duration {
+        let longest = if self.is_on() { config.handover_hold } else { Duration::MAX };
+        config.handover_linger.min(longest)
+    }
+
     /// A session was given away.
     pub(super) fn note_moved(&mut self) {
         if let Some(draining) = &mut self.0 {
@@ -150,6 +157,11 @@ impl Draining {
 
     fn rests(&self) -> Vec<NodeKey> {
         self.resting.iter().map(|(node, _)| *node).collect()
+    }
+
+    /// The nodes to which no stored session moves.
+    fn unfit(&self, shared: &NodeShared) -> Vec<NodeKey> {
+        [self.rests(), shared.custody.smaller.read().clone()].concat()
     }
 
     fn is_through(&self) -> bool {
@@ -187,6 +199,13 @@ impl Shard {
             told: 0,
         }));
         self.timers.set(now.mono, Timer::Drain);
+        let until = now.mono + self.drain.linger(&self.config);
+        for no in Vec::from_iter(self.sealed.iter().map(|(_, no)| *no)) {
+            if let Some(sealed) = self.sessions.get_mut(&no).and_then(|it| it.sealed_mut()) {
+                sealed.linger_until = sealed.linger_until.min(until);
+            }
+            self.arm(no);
+        }
     }
 
     /// Tells the next ones.
@@ -226,11 +245,13 @@ impl Shard {
             (Phase::Authenticating | Phase::Waiting | Phase::Serving(_), _) => return false,
         };
         let listener = Arc::clone(&conn.listener.name);
-        let next = self.next_node(&client, &listener, self.positions.of(id), &draining.rests());
+        let is_durable = self.sessions.get(&no).is_some_and(|session| session.is_durable());
+        let excluded = if is_durable { draining.unfit(&self.shared) } else { draining.rests() };
+        let next = self.next_node(&client, &listener, self.positions.of(id), &excluded);
         let Some(next) = next else { return false };
         if self.can_be_offered(no) {
             self.offer(no, next, now);
-        } else if self.sessions.get(&no).is_some_and(|session| session.is_durable()) {
+        } else if is_durable {
             return false;
         } else {
             draining.told += 1;
@@ -252,7 +273,7 @@ impl Shard {
                 continue;
             };
             let Some(no) = self.found(&client, now) else { continue };
-            let next = self.next_node(&client, ANY_LISTENER, None, &draining.rests());
+            let next = self.next_node(&client, ANY_LISTENER, None, &draining.unfit(&self.shared));
             let away = self.sessions.get(&no).is_some_and(|session| session.conn.is_none());
             match next.filter(|_| away && self.can_be_offered(no)) {
                 Some(next) => self.offer(no, next, now),
@@ -342,6 +363,11 @@ impl Shard {
         let delays =
             |ends| self.shared.work.delays_drain(ends) || self.shared.things.delays_drain(ends);
         let has_work = self.drain.stops().is_some_and(delays);
+        let smaller = self.shared.custody.smaller.read();
+        let has_target =
+            self.next_node(&ClientKey::anonymous(""), ANY_LISTENER, None, &smaller).is_some()
+                || self.shared.places.has_others()
+                    && self.sessions.values().any(|it| !it.is_durable() || it.is_sealed());
         DrainView {
             on: draining.is_some(),
             connected: self.conns.values().filter(|conn| conn.session().is_some()).count() as u64,
@@ -352,7 +378,7 @@ impl Shard {
             told: draining.map_or(0, |draining| draining.told),
             through: draining.is_some_and(Draining::is_through) && self.offers.len() == 0,
             // Work queues and shadows also move to other regions.
-            alone: !self.shared.places.has_others() && !delays(true),
+            alone: !has_target && !delays(true),
         }
     }
 }

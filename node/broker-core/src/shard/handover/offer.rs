@@ -25,6 +25,7 @@ use verge_model::{Claim, ClientKey, Millis, NodeKey, Now, UnixMillis};
 use super::machine::MoveEvent;
 use super::segment::Segment;
 use super::state::Pace;
+use crate::mail::{ShardAction, ToHub};
 use crate::places::Next;
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::session::connect::PendingConnect;
@@ -33,6 +34,9 @@ use crate::shard::{Lookup, Shard, Timer};
 
 /// Sessions that are offered at once: half of what a roadside unit takes.
 const OFFERED_MAX: usize = 32;
+
+/// Most of this node's own sessions that wait. Replicas offer the others again.
+const OWN_MAX: usize = 65_536;
 
 /// How long a node may take to claim: the longest look-up, and some commits and round trips.
 const CLAIM_WAIT: Duration = Duration::from_secs(4);
@@ -48,6 +52,8 @@ const NOBODY: ConnId = ConnId(u64::MAX);
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Offers {
     out: BTreeMap<SessionNo, Out>,
+    /// Sessions of this node's earlier disk that wait for their turn to be claimed.
+    own: BTreeMap<ClientKey, Offered>,
 }
 
 #[derive(Debug)]
@@ -133,6 +139,29 @@ impl Shard {
     }
 }
 
+/// Claims more sessions of this node's earlier disk, and tells the hub how many are not back yet.
+pub(in crate::shard) fn claim_own_sessions(shard: &mut Shard, now: Now) {
+    while shard.seeking.len() < shard.config.handovers_max.div_ceil(2)
+        && let Some((client, offered)) = shard.offers.own.pop_first()
+    {
+        if shard.found(&client, now).is_none() && !shard.seeking.contains_key(&client) {
+            let ticket = shard.number();
+            shard.ask_registry(ticket, Lookup::Offered(Box::new(offered)), now);
+        }
+    }
+    let is_own = |log: Claim| log.node == shard.config.node;
+    let claimed = shard
+        .sessions
+        .values()
+        .filter(|it| !it.is_sealed() && it.moving.claiming().is_some_and(is_own));
+    let sought = shard
+        .lookups
+        .values()
+        .filter(|it| matches!(it, Lookup::Offered(it) if is_own(it.fragment)));
+    let count = shard.offers.own.len() + claimed.count() + sought.count();
+    shard.turn.outputs.push_back(ShardAction::Hub(ToHub::UnclaimedSessions(count)));
+}
+
 /// The side that takes the session.
 impl Shard {
     /// Another node will send the client of a session here.
@@ -146,6 +175,10 @@ impl Shard {
     ) {
         // Clients that are here already come first.
         let busy = self.seeking.len() >= self.config.handovers_max.div_ceil(2);
+        if busy && fragment.node == self.config.node && self.offers.own.len() < OWN_MAX {
+            self.offers.own.insert(client.clone(), Offered { client, fragment, offer });
+            return;
+        }
         if busy || self.takes_nobody() || self.found(&client, now).is_some() {
             let body = Body::Refused(Refusal::Busy);
             let frame = HandoverFrame { client, fragment, claim: Claim::default(), body }.encode();

@@ -153,7 +153,7 @@ impl Shard {
             self.end_for_takeover(no, conn, reference.as_deref(), now);
         }
         self.drain.note_moved();
-        let linger = self.config.handover_linger;
+        let linger = self.drain.linger(&self.config);
         self.mark_all(no);
         self.mark_doubted(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };

@@ -12,6 +12,7 @@ use crate::ledger::{DropReason, Opened, Settled};
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
 use crate::shard::handover::late_retained::{Late, restatements};
+use crate::shard::queue::size::{IN_MEMORY_MAX, Size};
 use crate::shard::turn::Effect;
 
 impl Shard {
@@ -118,8 +119,12 @@ impl Shard {
     pub(in crate::shard) fn entries_stored(&mut self, no: SessionNo, fragment: Claim, now: Now) {
         self.not_storing(no);
         let Some(session) = self.sessions.get_mut(&no) else { return };
+        if !session.moving.is_storing() && Size::of(&session.outbound).exceeds(IN_MEMORY_MAX) {
+            session.outbound.put_away();
+        }
         let Some(segment) = session.moving.segment_mut(fragment) else { return self.pump(no, now) };
         let actions = segment.import.entries_durable(now.mono);
+        self.note_grown(no);
         self.act(no, fragment, actions, now);
         self.pump(no, now);
         self.arm(no);

@@ -361,8 +361,9 @@ impl Shard {
         self.note_slot(no);
     }
 
-    /// Counts a summary towards the quota of its session's realm.
+    /// Counts a summary towards the alarm, and the quota of its session's realm.
     fn note_slot(&mut self, no: SessionNo) {
+        self.note_grown(no);
         if self.tenants.is_on() {
             self.tenants.note_queue(no, self.parking.slots.size(no).map_or(0, |(_, bytes)| bytes));
         }

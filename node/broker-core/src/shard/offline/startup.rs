@@ -252,6 +252,7 @@ impl Shard {
     /// Begins to look after the sessions that are not in memory: the last step before the shard
     /// runs.
     pub fn start(&mut self, now: Now) {
+        self.holds.started_at = now.mono;
         self.count_tenants(now);
         self.begin_attending(now);
     }

@@ -223,7 +223,7 @@ impl Shard {
             self.planner.keep(topic);
             return self.refuse_unstored(via, publish, now);
         }
-        if pressed && self.is_rejected(via.conn, &topic, publish) {
+        if pressed && self.is_rejected(via.conn, name, &topic, publish) {
             self.planner.keep(topic);
             return self.refuse_publish(via, no, publish, ReasonCode::QuotaExceeded, now);
         }

@@ -10,7 +10,7 @@
 //! Publishers do not wait for a subscriber that has already been silent for as long as they would
 //! wait. A low-rate publisher continues for a while, since it is not what fills the queue.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use verge_model::{Class, Millis, Now};
@@ -19,7 +19,8 @@ use verge_mqtt_proto::{InboundPublish, QoS};
 use crate::meter::Bucket;
 use crate::pressure::Slow;
 use crate::shard::api::{ConnId, Mail, Output, SessionNo, ShardConfig, ShardIndex};
-use crate::shard::queue::overflow::{Full, may_reject};
+use crate::shard::queue::overflow::Full;
+use crate::shard::queue::reject::may_reject;
 use crate::shard::{Session, Shard, Timer};
 use crate::shared::NodeShared;
 use crate::topics::Topic;
@@ -63,6 +64,9 @@ pub(in crate::shard) struct Holds {
     held: BTreeMap<SessionNo, Vec<ConnId>>,
     /// Sessions whose queue is full.
     pub(in crate::shard) full: BTreeMap<SessionNo, Full>,
+    /// Sessions that have reached half their bound, for the alarm.
+    pub(in crate::shard) half_full: BTreeSet<SessionNo>,
+    pub(in crate::shard) started_at: Millis,
     /// Whether a full queue may be a reason to refuse a PUBLISH.
     pub(in crate::shard) rejects: bool,
     /// Messages that may still go to sessions that are awaited, whichever those are.
@@ -72,8 +76,10 @@ pub(in crate::shard) struct Holds {
 impl Holds {
     /// Nobody, on this shard.
     pub(in crate::shard) fn of(config: &ShardConfig, shared: &NodeShared) -> Self {
-        let spare =
-            config.queue_messages_max as u64 * SPARE_SIXTEENTHS / 16 / u64::from(config.count);
+        shared.custody.set_bound(config.queue_bound());
+        let spare = config.queue_in_memory().messages_max as u64 * SPARE_SIXTEENTHS
+            / 16
+            / u64::from(config.count);
         // A bucket gives what it holds, which is what comes in a second, and what comes during the longest hold.
         let longest = Millis(1_000) + config.terms.publisher_hold_max;
         Self {
@@ -83,6 +89,8 @@ impl Holds {
             expected: BTreeMap::new(),
             held: BTreeMap::new(),
             full: BTreeMap::new(),
+            half_full: BTreeSet::new(),
+            started_at: Millis(0),
             rejects: may_reject(shared),
             spare: Bucket::new(spare.saturating_mul(1_000) / longest.0, 0, Millis(0)),
         }
@@ -110,7 +118,7 @@ impl Holds {
 
     /// Whether everybody keeps up.
     pub(in crate::shard) fn is_clear(&self) -> bool {
-        self.slow.is_empty() && self.full.is_empty()
+        self.slow.is_empty() && self.full.is_empty() && self.half_full.is_empty()
     }
 }
 

@@ -8,6 +8,8 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `overflow` | the policies for a full queue |
+//! | `reject` | refuses publishers while a queue is full |
+//! | `size` | a queue's bound, and its share of memory |
 //! | `expiry` | schedules the removal of expired messages |
 //! | `backpressure` | pauses publishers while a subscriber's queue fills |
 //! | `slow_consumer` | disconnects slow consumers when memory is full |
@@ -18,9 +20,11 @@
 pub(super) mod backpressure;
 pub(super) mod cleanup;
 pub(super) mod expiry;
-mod overflow;
+pub(super) mod overflow;
 pub(super) mod paging;
 pub(super) mod prefetch;
+mod reject;
+pub(super) mod size;
 pub(super) mod slow_consumer;
 
 use verge_model::Now;

@@ -1,48 +1,35 @@
-//! Applies the [`QueuePolicy`] when a session's queue is full.
+//! Takes the messages that exceed a queue's share of memory, and applies the [`QueuePolicy`] at its bound.
 //!
-//! ```text
-//!                 fits                 a limit is reached
-//!  a delivery ───────────▶ queued   ──────────────────────▶ expired and too old messages make room
-//!                                                             │ none at hand
-//!            ┌──────────────────────────────┬─────────────────┴──────────────┐
-//!            ▼ drop-newest                  ▼ drop-oldest                    ▼ reject
-//!     it is dropped        the oldest of the least important   the session is listed: every
-//!                          is dropped, unless it is more       shard refuses a PUBLISH for it
-//!                          important than the new one          until there is room
-//! ```
+//! | the session | beyond its bound |
+//! |---|---|
+//! | is making progress | messages wait in the store |
+//! | is a sealed segment, whose client another node serves | the same |
+//! | has the policy [`reject`](super::reject) | the same, and publishers are refused |
+//! | is absent or stuck | the new message is dropped, or the oldest of the least important |
 //!
-//! *At hand* means the messages in memory and one page of those in the store. The shard checks them
-//! at most once a second. It does not change log segments that are moving to or from another node:
-//! a message that does not fit there is dropped. A subscriber that is catching up or reconnecting may
-//! first exceed its limits by messages that backpressure could not stop.
-//!
-//! Under `reject`, messages planned before the session was listed are queued beyond the limit,
-//! because their publishers have been acknowledged. Messages without a publisher to refuse (Wills,
-//! delayed messages, messages from other nodes) are dropped on arrival.
+//! Expired messages make room first. The shard looks for them at most once a second, and only *at hand*:
+//! in memory and in one page of the store. A connection that has yet to acknowledge anything may exceed its
+//! bound by the messages that backpressure could not stop.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use verge_model::{Class, Millis, Now};
-use verge_mqtt_proto::session::{Entry, Oldest, is_below};
-use verge_mqtt_proto::{InboundPublish, QoS};
+use verge_mqtt_proto::session::{Entry, Oldest};
+use verge_mqtt_proto::session::{Outbound, Stored};
 
 use crate::debts;
 use crate::extension::queue::QueuePolicy;
 use crate::ledger::{DropReason, Settled};
-use crate::shard::api::{ConnId, SessionNo, ShardConfig};
-use crate::shard::queue::backpressure::RECONNECT;
-use crate::shard::session::Ownership;
+use crate::shard::api::{SessionNo, ShardConfig};
+use crate::shard::queue::reject::Listed;
+use crate::shard::queue::size::{IN_MEMORY_MAX, Size};
 use crate::shard::subscribe::nearby;
-use crate::shard::{Session, Shard, Timer};
+use crate::shard::{Session, Shard};
 use crate::shared::NodeShared;
-use crate::topics::Topic;
 
-/// How soon what is at hand is looked at again for what is dead; twice as long each time while a
-/// session is listed and stays full.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
-
-/// The longest of those.
-const LOOK_AGAIN_MAX: Duration = Duration::from_secs(60);
+/// How soon a full queue is searched again for expired messages.
+pub(super) const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// Entries read of each lane to look for what is dead, or for the oldest: they stay in memory for as
 /// long as the session does.
@@ -51,39 +38,27 @@ const AT_HAND: usize = 32;
 /// Most entries that make room for one: of bytes, a message may need those of many.
 const DISPLACED_MAX: usize = 1_024;
 
-/// Places in queues that other shards may have given between their look at the list and ours at the
-/// last place given: what a few messages to thousands of sessions take.
-const UNDER_WAY: u64 = 16_384;
+/// A session is stuck once it has acknowledged nothing for so long.
+pub(in crate::shard) const STUCK: Duration = Duration::from_secs(30);
 
 /// How far a queue may exceed its limit while publishers wait for it: what a shard can have uncommitted.
 const UNDER_WAY_BYTES: usize = 32 << 20;
 
 /// A session whose queue is full.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(in crate::shard) struct Full {
     /// When what is at hand may be looked at again.
     look_at: Millis,
-    /// When it is, if it is listed.
-    due: Millis,
-    wait: Duration,
-    /// Once it is listed: places from here on were given by those who could know.
-    listed: Option<u64>,
+    /// Until when it counts as making progress, also between two connections.
+    progress_until: Millis,
+    pub(super) listed: Option<Listed>,
 }
 
 impl Full {
-    fn new(now: Now) -> Self {
-        Self { look_at: now.mono, due: now.mono, wait: LOOK_AGAIN, listed: None }
+    fn note_progress(&mut self, queue: &Outbound) {
+        let until = queue.last_progress().map(|at| at + STUCK);
+        self.progress_until = self.progress_until.max(until.unwrap_or_default());
     }
-}
-
-/// Whether `reject` is among what is configured.
-pub(super) fn may_reject(shared: &NodeShared) -> bool {
-    let extensions = &shared.extensions;
-    let topics: Vec<_> =
-        shared.rules.current(|it| it.rules().iter().filter_map(|rule| rule.queue_policy).collect());
-    let sessions = extensions.sessions.0.iter().filter_map(|rule| rule.queue_policy);
-    let mut all = topics.into_iter().chain(sessions).chain([shared.queues().policy]);
-    all.any(|policy| policy == QueuePolicy::Reject)
 }
 
 /// Whether backpressure could not have stopped this message: it was in a commit, or its
@@ -94,58 +69,92 @@ fn was_under_way(session: &Session, entry: &Entry, config: &ShardConfig) -> bool
         && message.class != Class::Safety
         && message.publisher != session.client.author();
     // Those must not keep out the others.
-    let is_exceeded =
-        queue.len() > config.queue_messages_max || queue.bytes() > config.queue_bytes_max;
-    (is_late || is_exceeded)
-        && queue.bytes() < config.queue_bytes_max.saturating_add(UNDER_WAY_BYTES)
+    (is_late || Size::of(queue).exceeds(config.queue_bound())) && is_near_bound(queue, config)
+}
+
+fn is_near_bound(queue: &Outbound, config: &ShardConfig) -> bool {
+    queue.bytes() < config.queue_bytes_max.saturating_add(UNDER_WAY_BYTES)
+}
+
+/// Whether an entry can wait in the store alone. Rows do not name QUIC data streams.
+fn can_be_stored(entry: &Entry, shared: &NodeShared) -> bool {
+    entry.tag.is_control() && (entry.stored.is_stored() || !shared.storage.is_refusing())
 }
 
 impl Shard {
-    /// Takes an entry for which a queue has no room, as its policy says.
-    pub(in crate::shard) fn overflow(&mut self, no: SessionNo, entry: Entry, now: Now) {
-        let Some(entry) = self.enqueue_after_look(no, entry, now) else { return };
+    /// Takes an entry for which a queue has no room in memory.
+    pub(in crate::shard) fn overflow(&mut self, no: SessionNo, mut entry: Entry, now: Now) {
         // A session that arrives or resumes with a full queue has not been seen to fill it.
         self.note_filling(no, now);
-        let may_exceed = self.may_exceed(no, &entry, now);
+        self.note_grown(no);
+        let is_kept = self.finds_room(no, &entry, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let moves = session.is_sealed() || !session.moving.is_at_rest();
-        if may_exceed {
-            self.holds.note_queued(no);
-            let expires = entry.message.expires_at;
-            session.outbound.enqueue_beyond(entry);
-            if session.is_sealed() {
-                self.nudge(no);
-            } else if session.conn.is_none() {
-                self.expiry.watch(no, now.wall, expires, now, &mut self.timers);
-            }
-            return;
+        if !is_kept {
+            nearby::note_dropped((no, &entry.message), &self.shared, &mut self.timers, now);
+            let settled = Settled::Dropped(DropReason::QueueFull);
+            self.tally.settled(settled, &session.client, &entry.message, &self.shared);
+            return debts::delete(no, &entry, &mut self.turn.batch);
         }
-        let policy = match moves {
-            true => QueuePolicy::DropNewest,
-            false => self.policy_of(no, &entry),
-        };
-        let entry = match policy {
-            QueuePolicy::DropNewest => Some(entry),
-            QueuePolicy::DropOldest => self.displace(no, entry, now),
-            QueuePolicy::Reject => self.enqueue_if_planned_before(no, entry, now),
-        };
-        let (Some(entry), Some(session)) = (entry, self.sessions.get(&no)) else { return };
-        nearby::note_dropped((no, &entry.message), &self.shared, &mut self.timers, now);
-        let settled = Settled::Dropped(DropReason::QueueFull);
-        self.tally.settled(settled, &session.client, &entry.message, &self.shared);
-        debts::delete(no, &entry, &mut self.turn.batch);
+        let (expires, size) = (entry.message.expires_at, Size::of(&session.outbound).with(&entry));
+        // Segments are merged in memory.
+        let is_merged = session.moving.is_importing()
+            && !size.exceeds(IN_MEMORY_MAX)
+            && is_near_bound(&session.outbound, &self.config);
+        if size.exceeds(self.config.queue_in_memory())
+            && !is_merged
+            && can_be_stored(&entry, &self.shared)
+        {
+            if !entry.stored.is_stored() {
+                entry.stored = Stored::Whole;
+                debts::put_entry(no, &entry, now, &mut self.turn.batch);
+            }
+            session.outbound.enqueue_stored(&entry);
+        } else {
+            session.outbound.enqueue_beyond(entry);
+        }
+        if session.is_sealed() {
+            self.nudge(no);
+        } else if session.conn.is_none() {
+            self.expiry.watch(no, now.wall, expires, now, &mut self.timers);
+        } else if size.exceeds(self.config.queue_in_memory()) {
+            self.pump(no, now);
+        }
+        self.note_full(no, now);
+        self.note_hoard(no, now);
+    }
+
+    /// Whether a queue takes the entry, possibly in place of others.
+    fn finds_room(&mut self, no: SessionNo, entry: &Entry, now: Now) -> bool {
+        let policy = self.policy_of(no, entry);
+        if self.sessions.get(&no).is_some_and(Session::is_sealed) || self.fits(no, entry, now) {
+            self.holds.note_queued(no);
+            return true;
+        }
+        if policy == QueuePolicy::Reject {
+            self.list(no, now);
+        } else if !self.may_exceed(no, entry, now) {
+            return policy == QueuePolicy::DropOldest && self.displace(no, entry, now);
+        }
+        self.holds.note_queued(no);
+        true
     }
 
     /// Whether a full queue takes this message, because its client is catching up or about to.
-    fn may_exceed(&self, no: SessionNo, entry: &Entry, now: Now) -> bool {
+    fn may_exceed(&mut self, no: SessionNo, entry: &Entry, now: Now) -> bool {
         let Some(session) = self.sessions.get(&no) else { return false };
-        let is_reconnecting = match &session.ownership {
-            Ownership::Sealed(sealed) => now.wall < sealed.at + RECONNECT,
-            Ownership::Open if session.pending.is_some() => true,
-            Ownership::Open => {
-                entry.message.id.node != self.config.node && self.holds.is_expected(no, now.mono)
-            }
-        };
+        let (queue, full) = (&*session.outbound, self.holds.full.entry(no).or_default());
+        full.note_progress(queue);
+        let is_acknowledging = now.mono < full.progress_until;
+        let is_held_back = session.conn.is_some() && queue.inflight_len() == 0 && !queue.may_send();
+        // Only progress takes a queue beyond its bound, and the restart has ended that connection.
+        let was_interrupted = now.mono < self.holds.started_at + STUCK
+            && no.0 < self.shared.life_floor()
+            && Size::of(queue).exceeds(self.config.queue_bound());
+        if is_acknowledging || is_held_back || was_interrupted {
+            return can_be_stored(entry, &self.shared) || is_near_bound(queue, &self.config);
+        }
+        let is_reconnecting = session.pending.is_some()
+            || entry.message.id.node != self.config.node && self.holds.is_expected(no, now.mono);
         let is_excused = is_reconnecting
             && !self.is_slow(no)
             && !self.config.terms.publisher_hold_max.is_zero()
@@ -153,30 +162,40 @@ impl Shard {
         (self.holds.is_awaited(no) || is_excused) && was_under_way(session, entry, &self.config)
     }
 
-    fn policy_of(&self, no: SessionNo, entry: &Entry) -> QueuePolicy {
+    pub(in crate::shard) fn policy_of(&self, no: SessionNo, entry: &Entry) -> QueuePolicy {
         let rules = self.shared.rules.for_topic(entry.message.topic.as_str());
         rules.queue_policy.unwrap_or_else(|| self.session_policy(no))
     }
 
-    fn session_policy(&self, no: SessionNo) -> QueuePolicy {
+    pub(super) fn session_policy(&self, no: SessionNo) -> QueuePolicy {
         let extensions = &self.shared.extensions;
         let client_id = self.sessions.get(&no).map(|session| &*session.client.client_id);
         let ruled = client_id.and_then(|client_id| extensions.sessions.queue_policy(client_id));
         ruled.unwrap_or_else(|| self.shared.queues().policy)
     }
 
-    /// Looks for what is dead, if it is time, and takes the entry if that made room.
-    fn enqueue_after_look(&mut self, no: SessionNo, entry: Entry, now: Now) -> Option<Entry> {
-        let full = self.holds.full.entry(no).or_insert_with(|| Full::new(now));
-        if full.look_at > now.mono {
-            return Some(entry);
+    /// Whether an entry is within the bound, once expired messages have made room.
+    fn fits(&mut self, no: SessionNo, entry: &Entry, now: Now) -> bool {
+        let fits =
+            |shard: &Self| !shard.queue_size(no).with(entry).exceeds(shard.config.queue_bound());
+        if fits(self) {
+            return true;
         }
-        full.look_at = now.mono + LOOK_AGAIN;
-        if self.drop_dead(no, now) == 0 {
-            return Some(entry);
+        let full = self.holds.full.entry(no).or_default();
+        if full.look_at <= now.mono {
+            full.look_at = now.mono + LOOK_AGAIN;
+            self.drop_dead(no, now);
         }
-        let session = self.sessions.get_mut(&no)?;
-        session.outbound.enqueue(entry).err().map(|(_, entry)| entry)
+        fits(self)
+    }
+
+    /// The size of an open session's queue, in memory or not.
+    pub(super) fn queue_size(&self, no: SessionNo) -> Size {
+        let size = match self.sessions.get(&no) {
+            Some(session) => (!session.is_sealed()).then(|| Size::of(&session.outbound)),
+            None => self.parking.slots().size(no).map(|(messages, bytes)| Size { messages, bytes }),
+        };
+        size.unwrap_or_default()
     }
 
     /// Drops what is dead of what is at hand; how many that were.
@@ -211,17 +230,20 @@ impl Shard {
         dead.len()
     }
 
-    /// Takes an entry in place of the oldest that are no more important; gives it back if there are
-    /// none.
-    fn displace(&mut self, no: SessionNo, mut entry: Entry, now: Now) -> Option<Entry> {
+    /// Makes room for an entry by dropping the oldest that are no more important. A queue that is beyond
+    /// its bound keeps its size.
+    fn displace(&mut self, no: SessionNo, entry: &Entry, now: Now) -> bool {
         let (class, bytes) = (entry.message.class, entry.message.queue_bytes());
-        let session = self.sessions.get(&no)?;
-        if !session.outbound.may_displace(class, bytes) {
-            return Some(entry);
-        }
+        let limits = self.queue_size(no).or_limits(self.config.queue_bound());
         for _ in 0..DISPLACED_MAX {
-            let session = self.sessions.get_mut(&no)?;
-            match session.outbound.take_oldest(class, AT_HAND) {
+            let Some(queue) = self.sessions.get_mut(&no).map(|it| &mut *it.outbound) else { break };
+            if !Size::of(queue).with(entry).exceeds(limits) {
+                return true;
+            }
+            if !queue.may_displace_within(limits, class, bytes) {
+                break;
+            }
+            match queue.take_oldest(class, AT_HAND) {
                 Oldest::Entry(oldest) => {
                     let settled = match self.shared.own_clock.is_expired(&oldest.message, now) {
                         true => Settled::Expired,
@@ -235,117 +257,36 @@ impl Shard {
                     );
                     self.settle(no, &oldest, settled, now);
                 }
-                Oldest::Away(wanted) => match self.fetch(no, &wanted, now) {
-                    true => continue,
-                    false => return Some(entry),
-                },
-                Oldest::None => return Some(entry),
-            }
-            let session = self.sessions.get_mut(&no)?;
-            match session.outbound.enqueue(entry) {
-                Ok(()) => return None,
-                Err((_, back)) => entry = back,
+                Oldest::Away(wanted) if self.fetch(no, &wanted, now) => {}
+                Oldest::Away(_) | Oldest::None => break,
             }
         }
-        Some(entry)
+        false
     }
 
-    /// Takes an entry beyond the bound if who planned it could not know that the queue is full.
-    fn enqueue_if_planned_before(
-        &mut self,
-        no: SessionNo,
-        entry: Entry,
-        now: Now,
-    ) -> Option<Entry> {
-        if !self.sessions.get(&no)?.is_durable() {
-            return Some(entry);
+    /// Raises the alarm for a queue that has reached half its bound.
+    pub(in crate::shard) fn note_grown(&mut self, no: SessionNo) {
+        if self.queue_size(no).reaches_half_of(self.config.queue_bound())
+            && self.holds.half_full.insert(no)
+        {
+            self.shared.router.pressure().half_full.fetch_add(1, Ordering::Relaxed);
         }
-        self.list(no, now);
-        let listed = self.holds.full.get(&no).and_then(|full| full.listed);
-        if listed.is_some_and(|listed| entry.order.seq >= listed.saturating_add(UNDER_WAY)) {
-            return Some(entry);
-        }
-        self.sessions.get_mut(&no)?.outbound.enqueue_beyond(entry);
-        None
-    }
-
-    /// A session was owed more: if its queue is full now, publishers may have to know.
-    pub(in crate::shard) fn note_full(&mut self, no: SessionNo, now: Now) {
-        let full = |session: &Session| {
-            session.is_durable() && !session.is_sealed() && session.outbound.is_full()
-        };
-        if self.holds.rejects && self.sessions.get(&no).is_some_and(full) {
-            self.list(no, now);
-        }
-    }
-
-    /// Lets every shard know that a queue is full.
-    fn list(&mut self, no: SessionNo, now: Now) {
-        let policy = self.session_policy(no);
-        let full = self.holds.full.entry(no).or_insert_with(|| Full::new(now));
-        if full.listed.is_some() {
-            return;
-        }
-        (full.wait, full.due) = (LOOK_AGAIN, now.mono + LOOK_AGAIN);
-        self.timers.set(full.due, Timer::Full(no));
-        self.shared.router.pressure().set_full(no, policy);
-        full.listed = Some(self.shared.last_queue_seq());
-    }
-
-    /// Whether a PUBLISH is refused, since a queue it is for is full.
-    pub(in crate::shard) fn is_rejected(
-        &self,
-        id: ConnId,
-        topic: &Topic,
-        publish: &InboundPublish<'_>,
-    ) -> bool {
-        let pressure = self.shared.router.pressure();
-        // MQTT 3.1.1 knows no such answer, and a client that is disconnected sends the same again.
-        let told = || self.conns.get(&id).is_some_and(|conn| conn.version().is_v5());
-        if publish.qos == QoS::AtMostOnce || !pressure.is_any_full() || !told() {
-            return false;
-        }
-        let found = topic.matches.locals.iter();
-        let owed = found.filter(|found| found.durable && found.qos != QoS::AtMostOnce);
-        let is = pressure.rejects(topic.rules.queue_policy, owed.map(|found| found.session));
-        if is {
-            pressure.count_rejected();
-        }
-        is
-    }
-
-    /// A listed session is looked at again: what expires makes room, though nothing comes for it.
-    pub(in crate::shard) fn full_timeout(&mut self, no: SessionNo, now: Now) {
-        let Some(full) = self.holds.full.get_mut(&no).filter(|full| full.listed.is_some()) else {
-            return;
-        };
-        full.wait = (full.wait * 2).min(LOOK_AGAIN_MAX);
-        (full.due, full.look_at) = (now.mono + full.wait, now.mono + LOOK_AGAIN);
-        self.timers.set(full.due, Timer::Full(no));
-        if self.wakes_for(no, now) && self.sessions.contains_key(&no) {
-            self.drop_dead(no, now);
-        }
-        self.note_room(no);
     }
 
     /// A session is owed less than before, ended, or is not in memory any more.
     pub(in crate::shard) fn note_room(&mut self, no: SessionNo) {
-        let Some(full) = self.holds.full.get(&no).copied() else { return };
-        let max = (self.config.queue_messages_max, self.config.queue_bytes_max);
-        let stays = match self.sessions.get(&no) {
-            Some(session) => !session.is_sealed() && !session.outbound.is_below_full(),
-            None => {
-                full.listed.is_some()
-                    && self.parking.slots().size(no).is_some_and(|size| !is_below(size, max))
-            }
-        };
-        if stays {
-            return;
+        let (size, bound) = (self.queue_size(no), self.config.queue_bound());
+        if !size.reaches_half_of(bound) && self.holds.half_full.remove(&no) {
+            self.shared.router.pressure().half_full.fetch_sub(1, Ordering::Relaxed);
         }
-        self.holds.full.remove(&no);
-        if full.listed.is_some() {
-            self.timers.cancel(full.due, Timer::Full(no));
-            self.shared.router.pressure().clear_full(no);
+        let Some(full) = self.holds.full.get_mut(&no) else { return };
+        if let Some(session) = self.sessions.get(&no) {
+            full.note_progress(&session.outbound);
+        }
+        if size.is_well_below(bound)
+            && let Some(listed) = self.holds.full.remove(&no).and_then(|full| full.listed)
+        {
+            self.unlist(no, listed);
         }
     }
 }

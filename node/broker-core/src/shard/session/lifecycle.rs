@@ -211,6 +211,8 @@ impl Shard {
             } else {
                 self.note_gone(no);
             }
+        } else if is_long {
+            self.cleanup.push(no, rows);
         }
         self.importing.remove(&no);
         self.gathering.take_later(&session.client, session.claim);

@@ -37,7 +37,7 @@ use bytes::Bytes;
 use rustc_hash::FxHashSet;
 use verge_mesh_proto::handover::Cursor;
 use verge_model::{Claim, ClientKey, MessageId, Millis, Now, UnixMillis};
-use verge_mqtt_proto::session::{Inbound, OrderKey, OutboundLimits, StreamTag};
+use verge_mqtt_proto::session::{Inbound, OrderKey, StreamTag};
 use verge_mqtt_proto::topic::share::SHARE_PREFIX;
 use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::Batch;
@@ -142,10 +142,7 @@ impl Session {
         protocol_version: u8,
         config: &ShardConfig,
     ) -> Self {
-        let limits = OutboundLimits {
-            messages_max: config.queue_messages_max,
-            bytes_max: config.queue_bytes_max,
-        };
+        let limits = config.queue_in_memory();
         Self {
             no,
             client,

@@ -29,6 +29,13 @@ pub(in crate::shard) struct Takeover {
     takers: VecDeque<Taker>,
 }
 
+impl Takeover {
+    /// Whether a clean start elsewhere has seen this segment, which ends after the final read.
+    pub(in crate::shard) fn replaces(&self, segment: Claim) -> bool {
+        self.takers.iter().any(|it| matches!(it, Taker::Replaced { log, .. } if *log == segment))
+    }
+}
+
 /// What would end a client's connection.
 #[derive(Debug)]
 pub(in crate::shard) enum Taker {

@@ -189,6 +189,9 @@ impl Shard {
             Ok(filter) => membership::to_subscribe(self, via.conn, filter),
             Err(_) => return (ReasonCode::TopicFilterInvalid, None),
         };
+        if membership::may_name_unknown_queue(self, via.conn, &filter) {
+            return (ReasonCode::ImplementationSpecificError, None);
+        }
         let terms = &self.config.terms;
         if let Some(code) = terms.refuses_subscription(&filter, subscription_id.is_some()) {
             return (code, None);

@@ -384,7 +384,7 @@ impl Shard {
         if qos == QoS::AtMostOnce {
             return usize::MAX;
         }
-        let is_filling = session.outbound.bytes() * 2 >= self.config.queue_bytes_max;
+        let is_filling = session.outbound.bytes() * 2 >= self.config.queue_in_memory().bytes_max;
         let ahead = AHEAD_MAX.min(self.config.queue_messages_max.div_ceil(2));
         if is_filling { 0 } else { ahead.saturating_sub(owed) }
     }

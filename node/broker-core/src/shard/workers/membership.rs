@@ -12,6 +12,7 @@ use verge_mqtt_proto::session::StreamTag;
 use verge_queues::GROUP_PREFIX;
 
 use super::{Client, Worker, send, tell_hub};
+use crate::catch_up::Freshness;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
 use crate::shard::api::{ConnId, SessionNo};
@@ -35,7 +36,21 @@ pub(in crate::shard) fn to_subscribe(
     }
 }
 
-/// The same for an UNSUBSCRIBE, also if the queue was deleted.
+/// Whether that subscription may be meant for a work queue that this node has not heard of yet. One with a
+/// filter after the name joins the queue later.
+#[inline]
+pub(in crate::shard) fn may_name_unknown_queue(
+    shard: &Shard,
+    conn: ConnId,
+    filter: &TopicFilter,
+) -> bool {
+    let rest = filter.as_str().strip_prefix(PLAIN_PREFIX);
+    let name = rest.and_then(|it| it.strip_prefix(shard.mountpoint(conn).unwrap_or_default()));
+    name.is_some_and(|it| !it.contains(['/', '+', '#']))
+        && shard.shared.catch_up().settings == Freshness::Behind
+}
+
+/// As [`to_subscribe`] for an UNSUBSCRIBE, also if the queue was deleted.
 #[cold]
 pub(in crate::shard) fn to_unsubscribe(
     shard: &Shard,

@@ -30,6 +30,17 @@ impl Outbound {
         self.place(entry);
     }
 
+    /// The same for an entry that has a row, keeping only its place in memory.
+    #[doc(hidden)]
+    pub fn enqueue_stored(&mut self, entry: &Entry) {
+        debug_assert!(entry.may_be_away());
+        let bytes = entry.message.queue_bytes();
+        self.lane_of(entry).push_away(entry.order.seq, bytes, entry.share.is_some());
+        (self.recalled, self.behind) = (false, true);
+        self.queued += 1;
+        self.bytes += bytes;
+    }
+
     /// Whether a bound is reached.
     #[must_use]
     pub fn is_full(&self) -> bool {
@@ -48,7 +59,14 @@ impl Outbound {
     /// Whether a message of this class and size has room once others no more important are gone.
     #[must_use]
     pub fn may_displace(&self, class: Class, bytes: usize) -> bool {
-        let OutboundLimits { messages_max, bytes_max } = self.limits;
+        self.may_displace_within(self.limits, class, bytes)
+    }
+
+    /// The same under other limits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_displace_within(&self, limits: OutboundLimits, class: Class, bytes: usize) -> bool {
+        let OutboundLimits { messages_max, bytes_max } = limits;
         let less = self.lanes.iter().filter(|lane| lane.class >= class);
         let (count, size) =
             less.fold((0, 0), |(count, size), lane| (count + lane.len(), size + lane.bytes()));

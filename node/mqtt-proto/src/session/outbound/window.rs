@@ -42,12 +42,22 @@ pub(super) struct Window {
     now: Millis,
     /// The round trip at which the window stops growing, in milliseconds.
     target: u64,
+    /// When this connection last acknowledged a message.
+    heard_at: Option<Millis>,
 }
 
 impl Window {
     /// Without a connection.
     pub(super) const fn new() -> Self {
-        Self { max: 0, limit: 0, timed: None, since: Millis(0), now: Millis(0), target: PROMPT }
+        Self {
+            max: 0,
+            limit: 0,
+            timed: None,
+            since: Millis(0),
+            now: Millis(0),
+            target: PROMPT,
+            heard_at: None,
+        }
     }
 
     /// There is a new connection, which takes so many; 0: there is none.
@@ -55,6 +65,7 @@ impl Window {
         // More packet ids an owner has not.
         let max = max.min(BAND_IDS);
         (self.max, self.limit, self.timed) = (max, max.min(NARROW), None);
+        self.heard_at = None;
         self.target = PROMPT;
     }
 
@@ -84,6 +95,7 @@ impl Window {
     /// The client has acknowledged this one, or it is owed no more; with it `outstanding` were in flight.
     #[inline]
     pub(super) fn heard(&mut self, id: PacketId, outstanding: u16, queued: usize) {
+        self.heard_at = Some(self.now);
         if let Some((timed, before)) = self.timed
             && timed == id
         {
@@ -146,6 +158,13 @@ impl Outbound {
     #[must_use]
     pub fn unacknowledged_since(&self) -> Option<Millis> {
         self.window.timed.map(|_| self.window.since)
+    }
+
+    /// Since when an acknowledgement is awaited from a connection that has sent one before.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_progress(&self) -> Option<Millis> {
+        self.window.heard_at.map(|at| at.max(self.window.since))
     }
 
     /// Counts a message that is sent.

@@ -7,6 +7,7 @@ use verge_mqtt_proto::{AckKind, TopicFilter};
 use crate::extension::session_rule::SessionRule;
 use crate::extension::{Extensions, QueuePolicy, QueueSettings, SessionRules};
 use crate::ledger::DropReason;
+use crate::shard::queue::overflow::STUCK;
 use crate::shard::tests::bed::{Bed, LIMIT};
 use crate::shard::tests::client::{Client, post, v4, v5, want};
 use crate::shared::NodeShared;
@@ -241,6 +242,10 @@ fn reject_refuses_the_publisher_and_nobody_gets_the_message() {
         // The packet id is free, and other topics go on.
         bed.send(client, client.publish(post("t", "at most once")));
         assert_eq!(bed.got(other).len(), 1);
+        // Its queue may be full too.
+        for id in (16_385..).take(LIMIT) {
+            bed.send(other, other.ack(AckKind::Puback, id));
+        }
         assert_eq!(dropped(&bed), []);
         assert_eq!(drained(&mut bed, sub, place), words(0..LIMIT), "{place:?}");
         assert!(!bed.shared.router.pressure().is_any(), "{place:?}");
@@ -250,9 +255,9 @@ fn reject_refuses_the_publisher_and_nobody_gets_the_message() {
 }
 
 #[test]
-fn who_cannot_be_told_is_served_and_the_full_queue_drops() {
+fn reject_keeps_what_it_could_not_refuse() {
     let mut bed = Bed::configured(1, reject);
-    let sub = subscriber(&mut bed, Place::Away);
+    subscriber(&mut bed, Place::Away);
     let old = bed.connect(&v4("old"));
     bed.got(old);
     let client = publisher(&mut bed);
@@ -261,15 +266,11 @@ fn who_cannot_be_told_is_served_and_the_full_queue_drops() {
         bed.send(old, old.publish(post("t", "more").q1(number)));
     }
     bed.expect(old, &["puback 1", "puback 2", "puback 3"]);
-    // Far beyond what may be under way when the queue fills.
-    for _ in 0..20_000 {
-        let _ = bed.shared.next_queue_seq();
-    }
     bed.send(old, old.publish(post("t", "more").q1(4)));
     bed.expect(old, &["puback 4"]);
     bed.forward(1, "t", "of another node");
-    assert_eq!(dropped(&bed), [(DropReason::QueueFull, 2)]);
-    assert_eq!(drained(&mut bed, sub, Place::Away).len(), LIMIT + 3);
+    assert_eq!(dropped(&bed), []);
+    assert_eq!(bed.rows().0, LIMIT + 5);
 }
 
 #[test]
@@ -431,4 +432,76 @@ fn what_expires_for_a_client_that_is_away_goes_in_time() {
     let mut bed = bed.crash();
     bed.wait(Duration::from_secs(60));
     assert_eq!(bed.held(), 4);
+}
+
+/// A subscriber that has acknowledged one message, and is then sent twice its bound.
+fn behind(bed: &mut Bed, is_durable: bool) -> (Client, Client) {
+    let hello = v5("sub").receive_maximum(1);
+    let sub = bed.connect(&if is_durable { hello.persistent() } else { hello });
+    bed.send(sub, sub.subscribe(1, want("t", 1)));
+    let client = publisher(bed);
+    publish(bed, client, "t", 0..1);
+    assert_eq!(drained(bed, sub, Place::Connected), ["0"]);
+    bed.wait(10 * STUCK);
+    publish(bed, client, "t", 0..16);
+    (sub, client)
+}
+
+#[test]
+fn a_subscriber_that_makes_progress_loses_nothing_and_its_excess_waits_in_the_store() {
+    for (is_durable, rows) in [(true, 17), (false, 17 - LIMIT)] {
+        let mut bed = Bed::new(2);
+        let (sub, _) = behind(&mut bed, is_durable);
+        bed.wait(STUCK / 2);
+        bed.forward(1, "t", "16");
+        bed.wait(SECOND);
+        assert_eq!((bed.rows().0, bed.shared.router.pressure().half_full_queues()), (rows, 1));
+        assert_eq!(
+            drained(&mut bed, sub, Place::Connected),
+            words([0, 16].into_iter().chain(1..16)),
+            "the forwarded one is of a higher class"
+        );
+        bed.wait(SECOND);
+        assert_eq!((dropped(&bed), bed.rows()), (vec![], (0, 0)));
+        assert_eq!(bed.shared.router.pressure().half_full_queues(), 0);
+    }
+}
+
+#[test]
+fn a_stuck_subscriber_beyond_its_bound_loses_one_message_for_each_new_one() {
+    let mut bed = Bed::configured(1, oldest);
+    let (sub, client) = behind(&mut bed, true);
+    bed.wait(STUCK);
+    publish(&mut bed, client, "t", 16..18);
+    assert_eq!(dropped(&bed), [(DropReason::Displaced, 2)]);
+    assert_eq!(drained(&mut bed, sub, Place::Connected), words([0].into_iter().chain(3..18)));
+}
+
+#[test]
+fn progress_outlasts_a_short_absence_and_a_restart() {
+    for restarts in [false, true] {
+        let mut bed = Bed::new(1);
+        let (sub, _) = behind(&mut bed, true);
+        bed.lose(sub);
+        let mut bed = if restarts { bed.crash() } else { bed };
+        let client = publisher(&mut bed);
+        for numbers in [16..18, 18..20] {
+            bed.wait(STUCK * 2 / 3);
+            publish(&mut bed, client, "t", numbers);
+        }
+        assert_eq!(drained(&mut bed, sub, Place::Away), words(0..18), "{restarts}");
+    }
+}
+
+#[test]
+fn the_rows_of_a_session_that_ends_with_its_connection_go_with_it() {
+    for count in [1, 2_000] {
+        let mut bed = Bed::new(1);
+        let (sub, _) = behind(&mut bed, false);
+        (1..=count).for_each(|seq| bed.forward(seq, "t", "m"));
+        bed.wait(SECOND);
+        bed.lose(sub);
+        bed.wait(SECOND);
+        assert_eq!((bed.held(), bed.rows()), (0, (0, 0)));
+    }
 }

@@ -1,0 +1,118 @@
+//! Follows how far the node has [caught up](crate::catch_up).
+
+use std::time::Duration;
+
+use verge_model::{Millis, NodeKey, Now, Role};
+
+use super::Hub;
+use crate::catch_up::{CatchUp, Freshness};
+use crate::mail::{HubAction, ToShard};
+use crate::shard::api::ShardIndex;
+
+/// How often shards are asked whether the sessions of an earlier disk are back.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    issuers: Vec<NodeKey>,
+    state: CatchUp,
+    ask_at: Millis,
+    /// Shards that have yet to answer.
+    unanswered: u16,
+    /// Whether all sessions had been offered when they were asked, and none has any left to claim.
+    is_complete: bool,
+}
+
+/// `sources`: for each linked node that has the issuers' settings, whether this one has had them.
+fn freshness(before: Freshness, sources: impl Iterator<Item = bool>) -> Freshness {
+    match sources.max() {
+        Some(true) => Freshness::Current,
+        None if before != Freshness::Behind => Freshness::CutOff,
+        Some(false) | None => Freshness::Behind,
+    }
+}
+
+impl Hub {
+    /// The same hub, which is behind until it has the settings of one of these nodes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_issuers(mut self, issuers: Vec<NodeKey>) -> Self {
+        let has_others = issuers.iter().any(|it| *it != self.shared.node);
+        if has_others || !issuers.is_empty() && self.core.is_joining() {
+            self.progress.state.settings = Freshness::Behind;
+            self.progress.issuers = issuers;
+        }
+        *self.shared.catch_up.write() = self.progress.state;
+        self
+    }
+
+    /// All settings that [`Self::poll_setting`] has returned are in force.
+    #[doc(hidden)]
+    pub fn note_settings_applied(&mut self) {
+        let Self { core, shared, progress: Progress { issuers, state, .. }, .. } = self;
+        let before = *state;
+        (state.lacks_members, state.lacks_sessions) =
+            (core.is_joining(), core.awaits_own_sessions());
+        if let Some(peers) = core.poll_settings_progress().filter(|_| !issuers.is_empty()) {
+            // Any node relays to an issuer what it has missed.
+            let is_source = |peer: &NodeKey| {
+                issuers.contains(peer)
+                    || issuers.contains(&shared.node)
+                    || core.info(*peer).is_some_and(|it| it.role == Role::Regional)
+            };
+            let sources = peers.into_iter().filter(|(peer, _)| is_source(peer));
+            state.settings = freshness(state.settings, sources.map(|(_, has_matched)| has_matched));
+        }
+        if *issuers == [shared.node]
+            && (state.settings == Freshness::Current || core.is_only_seed())
+        {
+            // Nobody else changes them.
+            (state.settings, *issuers) = (Freshness::Current, Vec::new());
+        }
+        if *state != before {
+            *shared.catch_up.write() = *state;
+            self.components.things.review_members();
+        }
+    }
+
+    pub(super) fn own_sessions_due(&self) -> Option<Millis> {
+        (self.core.awaits_own_sessions() && self.progress.unanswered == 0)
+            .then_some(self.progress.ask_at)
+    }
+
+    pub(super) fn ask_for_own_sessions(&mut self, now: Now) {
+        if self.own_sessions_due().is_some_and(|due| due <= now.mono) {
+            self.progress.ask_at = now.mono + ASK_EVERY;
+            self.progress.unanswered = self.config.shards;
+            self.progress.is_complete = self.core.has_all_offers(now.mono);
+            let ask = |to| HubAction::Mail(ShardIndex(to), ToShard::ClaimOwnSessions);
+            self.outputs.extend((0..self.config.shards).map(ask));
+        }
+    }
+
+    pub(super) fn note_unclaimed(&mut self, count: usize, now: Now) {
+        self.progress.unanswered -= 1;
+        self.progress.is_complete &= count == 0 && self.core.has_all_offers(now.mono);
+        if self.progress.unanswered == 0 && self.progress.is_complete {
+            tracing::info!("the sessions of this node's earlier disk are back");
+            self.core.sessions_are_back();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Freshness::{Behind, Current, CutOff};
+    use super::*;
+
+    #[test]
+    fn a_node_is_behind_until_one_source_has_matched_and_again_after_a_cut() {
+        let mut state = Behind;
+        let links: [&[bool]; 6] = [&[], &[false], &[false, true], &[], &[false], &[]];
+        let states = links.map(|sources| {
+            state = freshness(state, sources.iter().copied());
+            state
+        });
+        assert_eq!(states, [Behind, Behind, Current, CutOff, Behind, Behind]);
+    }
+}

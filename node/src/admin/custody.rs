@@ -1,0 +1,184 @@
+//! What a node holds for others: for a drain, for metrics, and before another node is decommissioned.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use axum::http::StatusCode;
+use serde::Serialize;
+use tokio::sync::oneshot;
+use utoipa::ToSchema;
+use verge_broker_core::hub::Hub;
+use verge_broker_core::internal::{Holdings, Loss, Part};
+use verge_broker_core::shard::api::{Answer, DrainView, Mail, Query};
+use verge_model::NodeKey;
+use verge_service::admin::metrics::Families;
+use verge_service::admin::page::ApiError;
+use verge_storage::StoreError;
+
+use super::{Admin, answer_of, busy};
+use crate::mailbox::shard::{Mailboxes, ShardMail};
+
+/// A drain has failed when nothing has left the node for so long.
+const STALLED_AFTER: Duration = Duration::from_secs(15);
+
+/// Most nodes that an answer names.
+const PEERS_NAMED: usize = 10;
+
+/// What is still at a node.
+#[derive(Debug)]
+pub(crate) struct Remainder {
+    pub(crate) view: DrainView,
+    pub(crate) held: Holdings,
+}
+
+/// What a node holds for others.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct HeldAnswer {
+    /// The sum of the parts.
+    total: u64,
+    /// Sessions, their messages, and each other kind of data that only this node has.
+    parts: BTreeMap<&'static str, u64>,
+    /// The first ten nodes for which the forward logs have messages.
+    waits_for: Vec<String>,
+}
+
+impl Remainder {
+    /// Asks the shards first, so that the hub counts whatever their last clients have published.
+    pub(crate) async fn of(mailboxes: &Mailboxes) -> Result<Self, ApiError> {
+        let mut views = Vec::new();
+        for mailbox in mailboxes.shards.iter() {
+            let (answer, answered) = oneshot::channel();
+            mailbox.put(ShardMail(Mail::Query(
+                Query::Drain,
+                Box::new(move |it| drop(answer.send(it))),
+            )));
+            let Answer::Drain(view) = answer_of(answered).await? else { return Err(busy()) };
+            views.push(view);
+        }
+        let view = views.into_iter().reduce(DrainView::with).unwrap_or_default();
+        let held = answer_of(mailboxes.hub.inspect(Hub::holdings)).await?.map_err(unreadable)?;
+        Ok(Self { view, held })
+    }
+
+    pub(crate) fn total(&self) -> u64 {
+        self.view.sessions + self.view.leaving + self.held.total()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.view.through && self.view.connected + self.total() == 0
+    }
+
+    /// Whether nothing of it has anywhere to go.
+    pub(crate) fn is_stranded(&self) -> bool {
+        self.view.on && self.view.alone && self.held[Part::Forwarded] + self.held[Part::Outbox] == 0
+    }
+
+    pub(super) fn answer(&self, admin: &Admin) -> HeldAnswer {
+        let mesh = admin.mesh.load();
+        let peers = BTreeSet::from_iter(mesh.custody.iter().map(|log| mesh.name_of(log.peer)));
+        let sessions =
+            [("sessions", self.view.sessions), ("queues_in_transfer", self.view.leaving)];
+        HeldAnswer {
+            total: self.total(),
+            parts: self
+                .held
+                .parts()
+                .map(|(part, count)| (part.name(), count))
+                .chain(sessions)
+                .collect(),
+            waits_for: peers.into_iter().take(PEERS_NAMED).collect(),
+        }
+    }
+}
+
+/// Tells when a drain has stopped making progress.
+#[derive(Debug)]
+pub(crate) struct Progress {
+    least: u64,
+    since: Instant,
+}
+
+impl Progress {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self { least: u64::MAX, since: now }
+    }
+
+    pub(crate) fn has_stalled(&mut self, total: u64, now: Instant) -> bool {
+        if total < self.least {
+            *self = Self { least: total, since: now };
+        }
+        self.since + STALLED_AFTER <= now
+    }
+}
+
+/// Why decommissioning a node needs force, if it does.
+pub(super) async fn objection(admin: &Admin, node: NodeKey) -> Result<Option<String>, ApiError> {
+    let loss = answer_of(admin.mailboxes.hub.inspect(move |hub| hub.loss_with(node))).await?;
+    let Loss { held, waiting } = loss.map_err(unreadable)?;
+    let Some(held) = held else {
+        return Ok(Some(
+            "reports what it holds to the regional nodes: ask one of them, or use --force"
+                .to_owned(),
+        ));
+    };
+    let there = (held.total() > 0).then(|| format!("last reported that it holds {held}"));
+    let here = (waiting > 0).then(|| format!("has {waiting} messages waiting for it here"));
+    let causes = Vec::from_iter(there.into_iter().chain(here)).join(", and ");
+    Ok((!causes.is_empty())
+        .then(|| format!("{causes}: start and drain it, or give them up with --force")))
+}
+
+pub(super) async fn metrics(admin: &Admin) -> Result<String, ApiError> {
+    let (held, given_up) =
+        answer_of(admin.mailboxes.hub.inspect(|hub| (hub.holdings(), hub.given_up()))).await?;
+    let mut families = Families::default();
+    for (metric, counts) in [
+        (("custody_held", "What only this node holds for others"), held.map_err(unreadable)?),
+        (
+            ("custody_given_up_total", "What decommissioned nodes held by their last reports"),
+            given_up,
+        ),
+    ] {
+        counts
+            .parts()
+            .for_each(|(part, count)| families.add(metric, &[("part", part.name())], count as f64));
+    }
+    Ok(families.text())
+}
+
+/// The lines of `/readyz` about data that is at risk.
+pub(super) fn warnings(admin: &Admin) -> impl Iterator<Item = String> {
+    let count = admin.shared.router.pressure().half_full_queues();
+    let queues = (count > 0).then(|| {
+        format!(
+            "queue: {count} session queues have reached half their bound; see `verge ctl ledger`"
+        )
+    });
+    let away = admin.shared.soon_forgotten().into_iter().take(PEERS_NAMED).map(|node| {
+        format!("decommission: {node} has been away for half of mesh.forget_after, after which its messages are given up")
+    });
+    let damage = admin.disk.damaged_logs().map(|_| {
+        "storage: the write-ahead log was damaged; check the disk, then remove the folder `damaged` from the data directory".to_owned()
+    });
+    queues.into_iter().chain(away).chain(damage)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+fn unreadable(error: StoreError) -> ApiError {
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_new_low_is_progress() {
+        let start = verge_runtime::clock::instant();
+        let mut progress = Progress::new(start);
+        let looks = [(0, 9), (10, 8), (20, 12), (24, 9), (25, 8)];
+        let stalled = looks
+            .map(|(secs, total)| progress.has_stalled(total, start + Duration::from_secs(secs)));
+        assert_eq!(stalled, [false, false, false, false, true]);
+    }
+}

@@ -1,0 +1,220 @@
+//! Acknowledged data through a node's life: full queues, drains, decommissioning, new and damaged disks.
+
+use std::fs;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+
+use verge_mqtt_proto::QoS::AtLeastOnce;
+use verge_mqtt_proto::ReasonCode;
+
+use crate::client::Client;
+use crate::node::{Node, linked, routed};
+use crate::programs::run;
+use crate::site::Site;
+use crate::time::{millis, pause, until};
+
+/// A regional node that is the issuer, and two units.
+fn road<const N: usize>(site: &Site, settings: [&str; N]) -> [Node; 3] {
+    let start = |name, role, join: &[&Node]| {
+        site.mesh_node(name, role, join).with(["settings.issuers=r"]).with(settings).started()
+    };
+    let r = start("r", "regional", &[]);
+    let [a, b] = ["a", "b"].map(|name| start(name, "rsu", &[&r]));
+    linked(&[&r, &a, &b]);
+    [r, a, b]
+}
+
+fn subscriber(at: &Node, known_at: &Node) -> Client {
+    let mut client = Client::v5("subscriber");
+    client.connect(at.mqtt);
+    client.subscribe("t", AtLeastOnce);
+    routed(known_at, "t", at);
+    client
+}
+
+fn publish(at: &Node, numbers: Range<u32>) {
+    let mut client = Client::v5(&format!("publisher-{}", numbers.start));
+    client.connect(at.mqtt);
+    for number in numbers {
+        client.publish("t", &number.to_string(), AtLeastOnce);
+        client.settle();
+    }
+    client.disconnect();
+}
+
+fn receive(client: &mut Client, numbers: Range<u32>) {
+    numbers.for_each(|number| assert_eq!(client.next().text(), number.to_string()));
+}
+
+fn holds(node: &Node, part: &str, count: u64) {
+    until(&format!("it holds {count} {part}"), || node.metric("verge_custody_held", part) == count);
+}
+
+fn warns(node: &Node, text: &str) -> bool {
+    let (status, body) = node.answer("/readyz");
+    status == 200 && body.contains(text)
+}
+
+/// The error of `verge ctl drain`.
+fn failed_drain(site: &Site, node: &Node, options: &[&str]) -> String {
+    let output =
+        run(site.verge(["ctl", "--admin", &node.admin.to_string(), "drain"]).args(options));
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+fn seen_down(name: &str, by: &Node) {
+    until("it is seen down", || {
+        by.list("members").iter().any(|it| it["node_id"] == name && it["state"] == "left")
+    });
+}
+
+#[test]
+fn a_subscriber_that_pauses_gets_ten_times_its_bound_from_another_node() {
+    let site = Site::new();
+    let [_r, a, b] = road(&site, ["queue.messages_max=20", "queue.publisher_hold_max=0s"]);
+    let mut slow = subscriber(&b, &a);
+    publish(&a, 0..1);
+    receive(&mut slow, 0..1);
+    holds(&b, "session_messages", 0);
+    publish(&a, 1..201);
+    holds(&b, "session_messages", 200);
+    assert!(warns(&b, "half their bound"));
+    receive(&mut slow, 1..201);
+    until("the alarm ends", || !warns(&b, "half their bound"));
+    b.balances();
+}
+
+#[test]
+fn other_nodes_refuse_for_a_full_queue_that_rejects() {
+    let site = Site::new();
+    let [r, a, _b] = road(&site, ["queue.messages_max=5", "queue.policy=reject"]);
+    let mut away = subscriber(&r, &a);
+    away.disconnect();
+    let mut accepted = 0;
+    let mut is_accepted = || {
+        let body = serde_json::json!({"topic": "t", "qos": 1, "payload": accepted.to_string()});
+        let is_accepted = a.send("POST", "/api/v1/publish", &body) < 300;
+        accepted += u32::from(is_accepted);
+        is_accepted
+    };
+    until("the unit refuses", || !is_accepted());
+    away.connect(r.mqtt);
+    until("it accepts again", || {
+        away.work(millis(20));
+        is_accepted()
+    });
+    assert!(accepted > 5);
+    receive(&mut away, 0..accepted);
+}
+
+#[test]
+fn a_drain_moves_no_session_to_a_smaller_bound() {
+    let site = Site::new();
+    let [r, a, _b] = road(&site, []);
+    subscriber(&r, &a).disconnect();
+    publish(&a, 0..3);
+    holds(&r, "session_messages", 3);
+    let refused = failed_drain(&site, &r, &["--stay"]);
+    assert!(refused.contains("3 session messages") && refused.contains("1 sessions"), "{refused}");
+    let other = site.mesh_node("other", "regional", &[&r]).started();
+    holds(&other, "session_messages", 3);
+    assert!(r.ctl(["drain"]).contains("the node is empty"));
+}
+
+#[test]
+fn a_node_that_holds_messages_is_not_empty_and_is_forgotten_only_by_force() {
+    let site = Site::new();
+    let [mut r, a, mut b] = road(&site, []);
+    let _subscriber = subscriber(&b, &a);
+    b.kill();
+    publish(&a, 0..7);
+    let refused = failed_drain(&site, &a, &[]);
+    assert!(
+        refused.contains("7 forward log messages") && refused.contains("wait for b"),
+        "{refused}"
+    );
+    seen_down("a", &r);
+    r.kill();
+    r.start();
+    let refused = r.ctl_refuses(["forget-node", "a"]);
+    assert!(refused.contains("holds 7 forward log messages"), "{refused}");
+    r.ctl(["forget-node", "a", "--force"]);
+    assert_eq!(r.metric("verge_custody_given_up_total", "forward_log_messages"), 7);
+}
+
+#[test]
+fn an_alarm_comes_before_a_node_is_forgotten() {
+    let site = Site::new();
+    let [r, mut a, _b] = road(&site, ["mesh.forget_after=4s"]);
+    a.terminate();
+    until("the alarm is raised", || warns(&r, "decommission: a has been away"));
+    seen_down("a", &r);
+}
+
+#[test]
+fn a_unit_that_boots_alone_gives_no_final_answer_until_it_has_caught_up() {
+    let site = Site::new();
+    let [mut r, mut a, _b] = road(&site, []);
+    a.kill();
+    r.post("/api/v1/queues", &serde_json::json!({"name": "claims", "topic_filter": "claims/#"}));
+    pause(millis(200));
+    r.kill();
+    a.start();
+    let mut worker = Client::v5("worker").with_clean_start();
+    worker.connect(a.mqtt);
+    assert!(warns(&a, "not caught up with the mesh: settings"));
+    assert_eq!(a.status("/api/v1/queues/other"), Some(503));
+    assert_eq!(
+        worker.subscribe("$queue/other", AtLeastOnce),
+        ReasonCode::ImplementationSpecificError
+    );
+    r.start();
+    until("it has caught up", || !warns(&a, "not caught up"));
+    assert_eq!(
+        ["claims", "other"].map(|it| a.status(&format!("/api/v1/queues/{it}"))),
+        [Some(200), Some(404)]
+    );
+}
+
+#[test]
+fn a_replaced_unit_gets_what_waited_for_it_and_what_is_published_while_it_joins() {
+    let site = Site::new();
+    let [r, mut a, b] = road(&site, []);
+    let mut car = subscriber(&a, &b);
+    until("the registry has it", || r.status("/api/v1/sessions/subscriber") == Some(200));
+    car.disconnect();
+    pause(millis(500));
+    a.kill();
+    publish(&b, 0..5);
+    fs::remove_dir_all(site.path("a.data")).expect("it is the test's");
+    a.start();
+    publish(&b, 5..200);
+    holds(&a, "session_messages", 200);
+    assert!(car.connect(a.mqtt));
+    receive(&mut car, 0..200);
+}
+
+#[test]
+fn a_damaged_log_is_reported_and_its_sessions_come_from_the_replica() {
+    let site = Site::new();
+    let [_r, mut a, b] = road(&site, ["session.copies=2", "session.copies_promise=strict"]);
+    let mut car = subscriber(&a, &b);
+    car.disconnect();
+    publish(&b, 0..5);
+    let files = fs::read_dir(site.path("a.data")).expect("it runs").flatten().map(|it| it.path());
+    let log = files
+        .filter(|it| it.extension().is_some_and(|it| it == "log"))
+        .max()
+        .expect("it has a log");
+    let log = fs::File::options().write(true).open(log).expect("it is the test's");
+    let intact = log.metadata().expect("it is open").len();
+    publish(&b, 5..30);
+    a.kill();
+    log.write_all_at(b"damage", intact + 10).expect("it is open");
+    a.start();
+    assert!(warns(&a, "the write-ahead log was damaged"));
+    holds(&a, "session_messages", 30);
+    assert!(car.connect(a.mqtt));
+    receive(&mut car, 0..30);
+}
