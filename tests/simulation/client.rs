@@ -69,6 +69,8 @@ pub(crate) struct Client {
     pub(crate) sent_on: Option<String>,
     /// Of so many roaming tokens it keeps one, to return it; 0: none.
     pub(crate) keeps_token_of: u64,
+    /// Whether it takes the lowest free packet id.
+    pub(crate) reuses_ids: bool,
     /// What it asks for until a node has accepted it, and what it asked for last.
     pub(crate) next_terms: Terms,
     pub(crate) terms: Terms,
@@ -126,6 +128,7 @@ impl Client {
             steered: false,
             sent_on: None,
             keeps_token_of: 0,
+            reuses_ids: false,
             next_terms: Terms::LASTING,
             terms: Terms::LASTING,
             station: name.contains(crate::components::warnings::STATION).then(<_>::default),
@@ -298,6 +301,11 @@ impl Client {
                     self.token = ack.properties.user_properties.get(TOKEN).map(str::to_owned);
                 }
                 oracle.accepted(&self.name, self.node, now);
+                let (name, present) = (&self.name, ack.session_present);
+                oracle.note(
+                    now,
+                    format_args!("{name} is served at {}, present {present}", self.node),
+                );
                 self.note_session(ack.session_present, now, oracle);
                 self.accepted(ack.session_present, now, oracle, out);
                 out.extend(self.broadcast());
@@ -477,6 +485,7 @@ impl Client {
         out: &mut BytesMut,
     ) {
         oracle.sent(message, now);
+        oracle.note(now, format_args!("{} sends {} id={id} dup={dup}", self.name, message.0));
         let (topic, qos) = oracle.what(message);
         let payload = oracle.value(message).map(MessageNo::payload).unwrap_or_default();
         let publish = Publish {
@@ -500,6 +509,9 @@ impl Client {
     }
 
     fn free_id(&mut self) -> u16 {
+        if self.reuses_ids {
+            self.next_id = SUBSCRIBE_ID;
+        }
         loop {
             // A small range, so that ids are used again soon: a stale one would show.
             self.next_id = if self.next_id >= 20 { 2 } else { self.next_id + 1 };

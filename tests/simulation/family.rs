@@ -193,6 +193,12 @@ pub(crate) enum Family {
     Skewed,
     /// The same without retained messages, while links are cut.
     SkewedCut,
+    /// Long faults of every kind overlap, while all clients roam.
+    Overlap,
+    /// The same with `strict` replicas.
+    OverlapStrict,
+    /// The same in two regions, without replicas.
+    OverlapAbroad,
 }
 
 /// The first seed of families of more than one region. They came later, and no plan of an earlier
@@ -280,7 +286,13 @@ pub(crate) const TAKEOVERS: u64 = 26_000_000_000;
 /// The first seed of clocks that differ by more than messages live.
 pub(crate) const SKEWS: u64 = 27_000_000_000;
 
+/// The first seed of overlapping faults.
+pub(crate) const OVERLAPS: u64 = 28_000_000_000;
+
 impl Family {
+    pub(crate) const OVERLAPS: [Self; 3] =
+        [Self::Overlap, Self::OverlapStrict, Self::OverlapAbroad];
+
     /// Every family of nodes that keep their sessions alone.
     pub(crate) const ALL: [Self; 17] = [
         Self::Alive,
@@ -338,6 +350,7 @@ impl Family {
                 Self::RushAbroadGroups,
                 Self::RushAbroadCopies,
                 Self::WideAbroad,
+                Self::OverlapAbroad,
                 Self::FickleAbroad,
                 Self::FickleAbroadHard,
             ]
@@ -460,6 +473,7 @@ impl Family {
     /// The families that the seeds near this one take in turn.
     pub(crate) fn around(seed: u64) -> &'static [Self] {
         match seed {
+            OVERLAPS.. => &Self::OVERLAPS[..],
             SKEWS.. => &Self::SKEWED[..],
             TAKEOVERS.. => &[Self::WillsTakenOver],
             BLACKOUTS.. => &[Self::WillsOutage],
@@ -527,7 +541,7 @@ impl Family {
             || self == Self::FickleCopies
         {
             Copying::Available
-        } else if self.loses_a_node() || self == Self::RushStrict {
+        } else if self.loses_a_node() || [Self::RushStrict, Self::OverlapStrict].contains(&self) {
             Copying::Strict
         } else {
             Copying::Alone
@@ -547,7 +561,8 @@ impl Family {
     /// How long trouble lasts: with Wills, a node is to be found dead, and they wait for that.
     pub(crate) fn trouble(self) -> u64 {
         let long = [Self::Forgotten, Self::SlowForgotten, Self::GroupsDead].contains(&self)
-            || self.has_wills();
+            || self.has_wills()
+            || Self::OVERLAPS.contains(&self);
         if long { 45 * SECOND } else { TROUBLE }
     }
 
@@ -590,5 +605,6 @@ impl Family {
     /// case by case (`world/presence.rs`); in other families it is always wrong.
     pub(crate) fn is_long_out_of_reach(self) -> bool {
         matches!(self, Self::Severed | Self::Mixed | Self::FickleAlone)
+            || Self::OVERLAPS.contains(&self)
     }
 }

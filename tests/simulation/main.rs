@@ -15,6 +15,7 @@ mod invariants;
 mod mutations;
 mod one_broker;
 mod oracle;
+mod overlap;
 mod plan;
 mod power;
 mod rush;

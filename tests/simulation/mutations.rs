@@ -32,7 +32,7 @@ fn first_seed(mutation: Mutation) -> u64 {
         M::UnseenSessionDiscarded => STRANDED + 240,
         M::GroupNotLeft => LEAVERS,
         M::TrailNotAwaited | M::CarriersNotAsked | M::PublishersNotToldApart => ORDER,
-        M::EarlierTrailsUntold => ORDER + 1_680,
+        M::EarlierTrailsUntold => ORDER + 2_270,
         M::AheadUntold => ORDER + 4_050,
         M::BordersNotSwept => JAMS + 30,
         M::CopiesCrossLate => JAMS + 715,

@@ -95,7 +95,7 @@ impl Plan {
     /// The plan of a seed.
     pub(crate) fn of(family: Family, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x706c_616e);
-        let is_fickle = Family::FICKLE.contains(&family);
+        let is_fickle = Family::FICKLE.contains(&family) || Family::OVERLAPS.contains(&family);
         let own_cast = Family::BY_TWO_WAYS.contains(&family)
             || family.is_rush()
             || is_fickle

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use crate::family::{
     ABSENCES, BLACKOUTS, BORDERS, BROWNOUTS, BUSIER, BUSY, COPIES, COUNTRY, FETCHED, Family,
-    GRIDLOCKS, HASTY, JAMS, LEAVERS, NEWS, ORDER, OUTAGES, REACH, READERS, RUSH, SENT, SIGNS,
-    SKEWS, SLOW, STORMS, STRANDED, TAKEOVERS, WHIMS, WIDE,
+    GRIDLOCKS, HASTY, JAMS, LEAVERS, NEWS, ORDER, OUTAGES, OVERLAPS, REACH, READERS, RUSH, SENT,
+    SIGNS, SKEWS, SLOW, STORMS, STRANDED, TAKEOVERS, WHIMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -262,6 +262,11 @@ fn wrong_clocks_expire_nothing_and_order_no_retained_value() {
 #[test]
 fn the_only_connected_member_of_a_group_gets_every_message() {
     holds_unasked(seeds(ABSENCES, SEEDS_OF_ABSENCES));
+}
+
+#[test]
+fn every_invariant_holds_while_faults_overlap() {
+    holds_unasked(seeds(OVERLAPS, SEEDS_OF_WHIMS));
 }
 
 #[test]

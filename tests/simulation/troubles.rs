@@ -123,6 +123,7 @@ impl Maker {
             Family::GroupsOffline => self.offline_members(),
             Family::WillsOutage => self.all_nodes_die(),
             Family::WillsTakenOver => self.takeovers(),
+            Family::Overlap | Family::OverlapStrict | Family::OverlapAbroad => self.overlap(),
             Family::News => self.news(),
             Family::NewsRoaming => {
                 self.news();

@@ -36,6 +36,9 @@ pub(super) fn judge(world: &mut World, family: Family) {
         for session in diary.sessions.iter().filter(|_| family.is_fault_free()) {
             judge_what_came(session, &diary.visits, messages, family, &mut found);
         }
+        if Family::OVERLAPS.contains(&family) {
+            judge_what_has_ended(diary, messages, &mut found);
+        }
         // A node that stood still takes a Clean Start late, as one broker would.
         let is_left = |visit: &Visit| visit.terms.clean && visit.accepted.is_none();
         let comes_late = family == Family::FickleMachines && diary.visits.iter().any(is_left);
@@ -143,6 +146,18 @@ fn judge_what_is_owed(session: &Session, messages: &[Message], family: Family, f
             if is_owed && !got.contains(&MessageNo(number)) {
                 found.push(("delivered", format!("never got {number} on {}", message.topic)));
             }
+        }
+    }
+}
+
+/// The last message of each topic is published when all has settled. None comes after an UNSUBACK.
+fn judge_what_has_ended(diary: &Diary, messages: &[Message], found: &mut Found) {
+    let probes = messages.len().saturating_sub(crate::fickle::TOPICS.len());
+    for number in diary.sessions.iter().flat_map(|it| &it.got).filter(|it| it.0 >= probes) {
+        let topic = &messages[number.0].topic;
+        let mut all = diary.sessions.iter().flat_map(|it| &it.subscriptions);
+        if all.rfind(|it| it.matches(topic)).is_some_and(|it| it.gone.is_some()) {
+            found.push(("not subscribed", format!("got {} on {topic}", number.0)));
         }
     }
 }

@@ -15,6 +15,8 @@ use crate::oracle::MessageNo;
 pub(crate) enum Act {
     /// A client goes to a node: politely, or as a radio link ends.
     Roam { client: usize, to: usize, polite: bool },
+    /// A connection loses one direction until its client leaves.
+    Fade { client: usize, how: Fading },
     /// A client goes away and stays away until it roams.
     Park { client: usize, polite: bool },
     /// A client with a Will connects to another node, leaves its connection open, and publishes at once.
@@ -65,12 +67,21 @@ pub(crate) enum Act {
     Set { node: usize, key: u8, stamp: u64, removes: bool },
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fading {
+    /// The node hears nothing, and sees the end of the socket much later.
+    Mute,
+    /// The client hears nothing.
+    Deaf,
+}
+
 impl Act {
     /// The client that acts.
     pub(crate) fn client_mut(&mut self) -> Option<&mut usize> {
         match self {
             Self::Roam { client, .. }
             | Self::Park { client, .. }
+            | Self::Fade { client, .. }
             | Self::TakeOver { client, .. }
             | Self::Publish { client, .. }
             | Self::Remove { client, .. }
@@ -114,6 +125,10 @@ impl World {
                 self.oracle.roams(&self.clients[client].name);
                 self.leave(client, polite);
                 self.clients[client].online = false;
+            }
+            Act::Fade { client, how } => {
+                let wire = self.clients[client].conn.and_then(|conn| self.wires.get_mut(&conn));
+                wire.into_iter().for_each(|wire| wire.fading = Some(how));
             }
             Act::TakeOver { client, to } => self.take_over(client, to),
             Act::Publish { client, topic, qos } => {

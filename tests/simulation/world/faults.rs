@@ -36,6 +36,7 @@ impl World {
             }
             Act::Roam { .. }
             | Act::Park { .. }
+            | Act::Fade { .. }
             | Act::TakeOver { .. }
             | Act::Publish { .. }
             | Act::Remove { .. }

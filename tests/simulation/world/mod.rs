@@ -30,7 +30,7 @@ use verge_mqtt_proto::{ProtocolVersion, QoS};
 use verge_storage::Store as _;
 use verge_storage::memory::MemoryDisk;
 
-pub(crate) use self::act::Act;
+pub(crate) use self::act::{Act, Fading};
 use self::network::Network;
 use self::node::{HubIn, Node, ShardIn, Thread, addr};
 use crate::client::Client;
@@ -102,6 +102,7 @@ struct Wire {
     /// Whether each end still listens.
     client_open: bool,
     node_open: bool,
+    fading: Option<Fading>,
 }
 
 enum Event {
@@ -348,6 +349,10 @@ impl World {
         for client in 0..self.clients.len() {
             self.clients[client].online = true;
             self.make_lasting(client);
+            let wire = self.clients[client].conn.and_then(|conn| self.wires.get(&conn));
+            if wire.is_some_and(|wire| wire.fading.is_some()) {
+                self.leave(client, false);
+            }
             self.at(0, Event::Try { client });
         }
         self.note(format_args!("healed"));

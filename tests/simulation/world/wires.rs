@@ -5,6 +5,7 @@ use verge_broker_core::shard::api::{ConnId, ShardIndex};
 use verge_mqtt_proto::QoS;
 
 use super::{CONNACK_WAIT, Event, MS, Wire, World};
+use super::{Fading, SECOND};
 use crate::client::Terms;
 use crate::oracle::Takeover;
 
@@ -23,6 +24,7 @@ impl World {
         let delay = self.chance(MS..50 * MS);
         let Some(wire) = self.wires.get_mut(&conn) else { return };
         wire.client_open = false;
+        let delay = if wire.fading == Some(Fading::Mute) { 20 * SECOND } else { delay };
         wire.up_until = wire.up_until.max(self.now + delay);
         let delay = wire.up_until - self.now;
         self.at(delay, Event::UpClosed { conn });
@@ -82,6 +84,7 @@ impl World {
             down_until: self.now,
             client_open: true,
             node_open: true,
+            fading: None,
         };
         self.wires.insert(conn, wire);
         self.make_will(client);
@@ -124,7 +127,8 @@ impl World {
             return;
         }
         let delay = self.chance(MS..8 * MS);
-        let Some(wire) = self.wires.get_mut(&conn) else { return };
+        let wire = self.wires.get_mut(&conn).filter(|it| it.fading != Some(Fading::Mute));
+        let Some(wire) = wire else { return };
         wire.up_until = wire.up_until.max(self.now + delay);
         let delay = wire.up_until - self.now;
         self.at(delay, Event::Up { conn, bytes });
@@ -136,7 +140,8 @@ impl World {
             return;
         }
         let (latency, think) = (self.chance(MS..8 * MS), self.chance(0..self.think + 1));
-        let Some(wire) = self.wires.get_mut(&conn.0) else { return };
+        let wire = self.wires.get_mut(&conn.0).filter(|it| it.fading != Some(Fading::Deaf));
+        let Some(wire) = wire else { return };
         wire.down_until = wire.down_until.max(self.now + latency + think);
         let delay = wire.down_until - self.now;
         self.at(delay, Event::Down { conn: conn.0, bytes });
