@@ -133,6 +133,7 @@ pub struct Node {
     ready: Arc<AtomicBool>,
     mailboxes: Mailboxes,
     disk: Arc<RocksStore>,
+    shared: Arc<NodeShared>,
     /// True when the admin API is to stop.
     admin_stop: watch::Sender<bool>,
     /// What an operator asked for.
@@ -296,6 +297,7 @@ impl Node {
             &stored_settings,
         );
         let (file_host, dead_letters) = (Arc::clone(&files), rules.dead_letters().clone());
+        let starts = store::begin_start(&config, &disk);
         let mesh = MeshSetup {
             links,
             hub: {
@@ -316,6 +318,7 @@ impl Node {
                     if !config.mesh.join_names.is_empty() {
                         core.expect_seeds();
                     }
+                    core.compare_starts(starts);
                     core.speak_at_most(config.mesh.wire_max);
                     // Without a mesh nobody else is told of them.
                     let told = config.mesh.is_on().then(|| shared.router.routes());
@@ -481,6 +484,7 @@ impl Node {
             ready,
             mailboxes,
             disk,
+            shared,
             admin_stop,
             wanted,
             alarms,

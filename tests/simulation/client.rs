@@ -306,6 +306,16 @@ impl Client {
                     now,
                     format_args!("{name} is served at {}, present {present}", self.node),
                 );
+                let is_marked = ack.properties.user_properties.get("verge-handover").is_some();
+                let had_one = self.last_served_by.is_some()
+                    && !oracle.diaries.contains_key(name)
+                    && self.terms == Terms::LASTING;
+                if had_one && !present && !is_marked && self.version.is_v5() {
+                    oracle.fail(
+                        "session present",
+                        format!("{name} lost its session without the mark"),
+                    );
+                }
                 self.note_session(ack.session_present, now, oracle);
                 self.accepted(ack.session_present, now, oracle, out);
                 out.extend(self.broadcast());

@@ -12,6 +12,8 @@ use crate::fickle::{FICKLE, TOPICS};
 use crate::plan::{Maker, SIGN};
 use crate::world::{Act, Fading, MS};
 
+pub(crate) const TOKENLESS: &str = "legacy";
+
 impl Maker {
     pub(crate) fn overlap(&mut self) {
         use QoS::{AtLeastOnce, ExactlyOnce};
@@ -30,8 +32,7 @@ impl Maker {
             self.chatter(car, &format!("{SIGN}car/{number}"), qos, 5_000);
         }
         // It has no token, so across a split nothing can keep its messages from repeating. None may be lost.
-        let old = self.roamer("legacy", Vec::new(), 3_000);
-        self.plan.clients[old].version = ProtocolVersion::V4;
+        let old = self.roamer(TOKENLESS, Vec::new(), 3_000);
         self.chatter(old, "log", ExactlyOnce, 1_000);
         let client = self.roamer(&format!("{FICKLE}0"), Vec::new(), 3_000);
         for at in self.times(2_000) {

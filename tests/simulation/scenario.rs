@@ -50,7 +50,8 @@ pub(crate) fn run_with(plan: &Plan, prepare: impl FnOnce(&mut World)) -> World {
             // None, the last, or often an older one; whatever the family.
             client.keeps_token_of = seed / 7 % 3;
             if Family::OVERLAPS.contains(&family) {
-                (client.keeps_token_of, client.reuses_ids) = (1, seed.is_multiple_of(2));
+                client.keeps_token_of = u64::from(part.name != crate::overlap::TOKENLESS);
+                client.reuses_ids = seed.is_multiple_of(2);
             }
             client.steered = family.is_steered() && vehicle;
         }

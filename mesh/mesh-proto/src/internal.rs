@@ -1,3 +1,7 @@
 //! What only Verge's own crates use. It can change in any release.
 
 pub mod trailer;
+
+pub use crate::crdt::sessions::entry::tombstones::Unsubscribed;
+
+pub use crate::core::starts::{DiskCopies, Starts};

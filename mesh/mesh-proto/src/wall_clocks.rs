@@ -35,7 +35,7 @@ fn encode(now: Now, skips: &ClockSkips) -> Bytes {
 pub(crate) struct WallClocks {
     /// This node's, as peers were last told.
     told: i64,
-    skips: ClockSkips,
+    pub(crate) skips: ClockSkips,
     peers: BTreeMap<NodeKey, Peer>,
     changed: BTreeSet<NodeKey>,
 }

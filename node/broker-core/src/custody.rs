@@ -5,6 +5,7 @@ use std::ops::{Index, IndexMut};
 
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
+use verge_mesh_proto::internal::DiskCopies;
 use verge_model::{NodeId, NodeKey};
 use verge_mqtt_proto::session::OutboundLimits;
 
@@ -138,15 +139,28 @@ pub(crate) struct Custody {
     /// The peers whose bound is smaller.
     pub(crate) smaller: RwLock<Vec<NodeKey>>,
     pub(crate) soon_forgotten: RwLock<Vec<NodeId>>,
+    /// Peers that had a new disk when their link came up.
+    pub(crate) replaced: RwLock<std::collections::BTreeSet<NodeKey>>,
+    pub(crate) copies: RwLock<DiskCopies>,
 }
 
 impl Custody {
+    pub(crate) fn is_replaced(&self, node: NodeKey) -> bool {
+        self.replaced.read().contains(&node)
+    }
+
     pub(crate) fn set_bound(&self, limits: OutboundLimits) {
         *self.bound.write() = Bound { messages: limits.messages_max, bytes: limits.bytes_max };
     }
 }
 
 impl crate::shared::NodeShared {
+    /// What handshakes have shown of copied data directories.
+    #[doc(hidden)]
+    pub fn disk_copies(&self) -> DiskCopies {
+        self.custody.copies.read().clone()
+    }
+
     /// The members that have been away for half of `mesh.forget_after`.
     #[doc(hidden)]
     pub fn soon_forgotten(&self) -> Vec<NodeId> {

@@ -14,7 +14,11 @@ const OFFSET_WARNED: u64 = 2_000;
 
 /// At most one entry for each member.
 #[derive(Debug, Default)]
-pub(crate) struct PeerClocks(RwLock<BTreeMap<NodeKey, Clock>>);
+pub(crate) struct PeerClocks {
+    clocks: RwLock<BTreeMap<NodeKey, Clock>>,
+    /// The median of their offsets and this node's own, once it has been asked for.
+    median: RwLock<Option<i64>>,
+}
 
 #[derive(Debug)]
 struct Clock {
@@ -36,35 +40,55 @@ impl PeerClocks {
         now: Now,
     ) -> Option<(i64, bool)> {
         let offset = offset_of(base, now);
-        let before =
-            self.0.write().insert(node, Clock { skips, base, offset }).map_or(0, |it| it.offset);
+        let before = self
+            .clocks
+            .write()
+            .insert(node, Clock { skips, base, offset })
+            .map_or(0, |it| it.offset);
+        *self.median.write() = None;
         let [was_wrong, is_wrong] = [before, offset].map(|it| it.unsigned_abs() > OFFSET_WARNED);
         (was_wrong != is_wrong).then_some((offset, is_wrong))
     }
 
     pub(crate) fn forget(&self, node: NodeKey) {
-        self.0.write().remove(&node);
+        self.clocks.write().remove(&node);
+        *self.median.write() = None;
     }
 
     /// By how many milliseconds a peer's wall clock is ahead of this node's.
     pub(crate) fn offset(&self, node: NodeKey) -> Option<i64> {
-        self.0.read().get(&node).map(|clock| clock.offset)
+        self.clocks.read().get(&node).map(|clock| clock.offset)
     }
 
     /// By how much this node's clock is ahead of most clocks that it knows, its own included.
     pub(crate) fn lead(&self) -> Duration {
-        let mut offsets = Vec::from_iter(self.0.read().values().map(|it| it.offset).chain([0]));
-        let middle = offsets.len() / 2;
-        let (_, median, _) = offsets.select_nth_unstable(middle);
-        let lead = (*median).min(0).unsigned_abs();
+        let lead = self.median().min(0).unsigned_abs();
         Duration::from_millis(if lead > OFFSET_WARNED { lead } else { 0 })
+    }
+
+    /// A time of this node by the median clock, on which all nodes agree. `None` if it knows no other.
+    pub(crate) fn common(&self, time: UnixMillis) -> Option<UnixMillis> {
+        let offset = Some(self.median())
+            .filter(|it| u128::from(it.unsigned_abs()) > HLC_AHEAD_MAX.as_millis());
+        (!self.clocks.read().is_empty())
+            .then(|| UnixMillis(time.0.saturating_add_signed(offset.unwrap_or(0))))
+    }
+
+    fn median(&self) -> i64 {
+        *self.median.write().get_or_insert_with(|| {
+            let mut offsets =
+                Vec::from_iter(self.clocks.read().values().map(|it| it.offset).chain([0]));
+            let middle = offsets.len() / 2;
+            let (_, median, _) = offsets.select_nth_unstable(middle);
+            *median
+        })
     }
 
     /// Translates a time on the clock of `node` to this node's, so that as much time remains until it.
     /// Clocks that agree within [`HLC_AHEAD_MAX`] count as one.
     pub(crate) fn translate(&self, time: &mut Option<UnixMillis>, node: NodeKey, now: Now) {
         if let Some(time) = time
-            && let Some(clock) = self.0.read().get(&node)
+            && let Some(clock) = self.clocks.read().get(&node)
         {
             *time = clock.skips.adjust(*time);
             let offset = offset_of(clock.base, now);

@@ -259,6 +259,9 @@ impl Planner {
         let topic = matched_again.as_deref().unwrap_or(topic);
         let mut plan = self.plan_matches(&topic.matches, message, served, now, batch);
         plan.stored |= stored;
+        if message.retain && !stored && message.properties.writer().is_some() {
+            self.follow_with_kept(message, now, batch, &mut plan);
+        }
         if self.keeps(topic, message.qos) {
             plan.stored |= self.keep_recent(topic, message, extent, now, batch);
         }

@@ -155,6 +155,19 @@ impl Realms {
         }
     }
 
+    /// The realms whose queues have reached half their quota.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn half_full(&self) -> Vec<Box<str>> {
+        let is_half_full =
+            |it: Arc<Usage>| it.queued_bytes.has_reached(it.quota.queued_bytes_max.div_ceil(2));
+        let all = self.usage.lock();
+        all.iter()
+            .filter(|(_, usage)| usage.upgrade().is_some_and(is_half_full))
+            .map(|(realm, _)| realm.clone())
+            .collect()
+    }
+
     /// Whether a node of the mesh serves clients, and knows no realms.
     pub(crate) fn has_older_nodes(&self) -> bool {
         self.has_older_nodes.load(Ordering::Relaxed)

@@ -202,6 +202,7 @@ impl NodeShared {
     pub fn with_store(self, store: Arc<dyn Store>) -> Self {
         // Two disks of a node can have the same incarnation. Their ids begin at random among 2^48.
         let message_seq = AtomicU64::new(1 + (store.identity().log_id >> 16));
+        self.own_clock.restore(&*store);
         Self { store: StoreRef(store), message_seq, ..self }
     }
 
@@ -336,8 +337,9 @@ impl NodeShared {
     /// The same, with these bounds of retained messages.
     #[must_use]
     pub fn with_retained(self, limits: RetainedLimits) -> Self {
-        let retained = Retained::new(limits);
-        Self { own_clock: Arc::clone(&retained.own_clock), retained, ..self }
+        let mut retained = Retained::new(limits);
+        retained.own_clock = Arc::clone(&self.own_clock);
+        Self { retained, ..self }
     }
 
     /// The name of the next message this node accepts.

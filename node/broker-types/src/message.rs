@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use verge_model::Class;
+use verge_mqtt_proto::KeptProperties;
 use verge_mqtt_proto::message::{Message, queue_bytes};
 use verge_mqtt_proto::{OwnedPublishProperties, QoS, TopicName};
 use verge_storage::record::MessageRecord;
@@ -68,9 +69,7 @@ pub fn message_from_record(record: MessageRecord) -> Result<Message, BadRecord> 
         qos: qos(NAME, record.qos)?,
         retain: record.retain,
         class: record.class,
-        properties: properties_from_bytes(&record.properties)
-            .map_err(|error| bad(NAME, error))?
-            .into(),
+        properties: properties_from_bytes(&record.properties).map_err(|error| bad(NAME, error))?,
         payload: record.payload,
         row: None,
     })
@@ -79,24 +78,29 @@ pub fn message_from_record(record: MessageRecord) -> Result<Message, BadRecord> 
 /// What the message of a record counts for in a queue.
 pub fn queue_bytes_of(record: &MessageRecord) -> usize {
     let properties = properties_from_bytes(&record.properties).unwrap_or_default();
-    queue_bytes(&record.topic, &record.payload, &properties.into())
+    queue_bytes(&record.topic, &record.payload, &properties)
 }
 
-/// Most messages have none, and then no bytes are stored.
+/// Most messages have none, and then no bytes are stored. The writer follows them, where earlier releases
+/// do not look.
 #[inline]
-pub fn properties_to_bytes(properties: &OwnedPublishProperties) -> Bytes {
-    if *properties == OwnedPublishProperties::default() {
-        return Bytes::new();
-    }
-    let bytes = postcard::to_stdvec(properties);
+pub fn properties_to_bytes(properties: &KeptProperties) -> Bytes {
+    let bytes = match properties.writer() {
+        None if properties.is_empty() => return Bytes::new(),
+        None => postcard::to_stdvec(&**properties),
+        Some(writer) => postcard::to_stdvec(&(&**properties, writer)),
+    };
     bytes.expect("properties hold nothing that postcard cannot encode").into()
 }
 
-fn properties_from_bytes(bytes: &[u8]) -> Result<OwnedPublishProperties, postcard::Error> {
+fn properties_from_bytes(bytes: &[u8]) -> Result<KeptProperties, postcard::Error> {
     if bytes.is_empty() {
-        return Ok(OwnedPublishProperties::default());
+        return Ok(KeptProperties::default());
     }
-    postcard::from_bytes(bytes)
+    let (properties, rest) = postcard::take_from_bytes::<OwnedPublishProperties>(bytes)?;
+    let mut properties = KeptProperties::from(properties);
+    postcard::from_bytes(rest).into_iter().for_each(|writer| properties.set_writer(writer));
+    Ok(properties)
 }
 
 /// The value of the first user property of this name.

@@ -1,7 +1,9 @@
 //! What only Verge's own crates use. It can change in any release.
 
+pub mod clock_steps;
 pub mod component;
 pub mod hash;
+pub mod writer;
 
 /// The principal of messages that rules publish. No client can authenticate under it.
 pub const RULE_PRINCIPAL: &str = "\u{1}rule";

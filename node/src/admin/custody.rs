@@ -3,19 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use axum::http::StatusCode;
-use serde::Serialize;
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::{Method, StatusCode};
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use utoipa::ToSchema;
 use verge_broker_core::hub::Hub;
 use verge_broker_core::internal::{Holdings, Loss, Part};
 use verge_broker_core::shard::api::{Answer, DrainView, Mail, Query};
-use verge_model::NodeKey;
+use verge_model::{NodeId, NodeKey};
 use verge_service::admin::metrics::Families;
 use verge_service::admin::page::ApiError;
+use verge_service::admin::remote::Call;
 use verge_storage::StoreError;
 
-use super::{Admin, answer_of, busy};
+use super::mesh_wide::GATHER_TIMEOUT;
+use super::{Admin, Shared, answer_of, busy};
 use crate::mailbox::shard::{Mailboxes, ShardMail};
 
 /// A drain has failed when nothing has left the node for so long.
@@ -111,19 +115,50 @@ impl Progress {
     }
 }
 
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct Waiting {
+    messages: u64,
+}
+
+/// How many messages wait at this node for a member's subscribers
+#[utoipa::path(get, path = "/api/v1/members/{node}/waiting", tag = "mesh",
+    params(("node" = String, Path)),
+    responses((status = OK, body = Waiting)))]
+pub(super) async fn waiting(
+    State(admin): Shared,
+    Path(name): Path<String>,
+) -> Result<Json<Waiting>, ApiError> {
+    let node = name.parse::<NodeId>().map_err(ApiError::invalid)?.key();
+    let loss = answer_of(admin.mailboxes.hub.inspect(move |hub| hub.loss_with(node))).await?;
+    Ok(Json(Waiting { messages: loss.map_err(unreadable)?.waiting }))
+}
+
 /// Why decommissioning a node needs force, if it does.
-pub(super) async fn objection(admin: &Admin, node: NodeKey) -> Result<Option<String>, ApiError> {
+pub(super) async fn objection(
+    admin: &Admin,
+    node: NodeKey,
+    name: &str,
+) -> Result<Option<String>, ApiError> {
     let loss = answer_of(admin.mailboxes.hub.inspect(move |hub| hub.loss_with(node))).await?;
     let Loss { held, waiting } = loss.map_err(unreadable)?;
     let Some(held) = held else {
         return Ok(Some(
-            "reports what it holds to the regional nodes: ask one of them, or use --force"
+            "has not reported here what it holds: ask a regional node that has had a link to it, or use --force"
                 .to_owned(),
         ));
     };
     let there = (held.total() > 0).then(|| format!("last reported that it holds {held}"));
     let here = (waiting > 0).then(|| format!("has {waiting} messages waiting for it here"));
-    let causes = Vec::from_iter(there.into_iter().chain(here)).join(", and ");
+    let call = Call::new(&Method::GET, format!("/api/v1/members/{name}/waiting"));
+    let (answers, _) = admin
+        .gather_from::<Waiting>(|it| it.is_alive() && it.serves_clients(), &call, GATHER_TIMEOUT)
+        .await;
+    let elsewhere = answers
+        .iter()
+        .filter(|(_, it)| it.messages > 0)
+        .take(PEERS_NAMED)
+        .map(|(at, it)| format!("has {} messages waiting for it at {at}", it.messages));
+    let causes = Vec::from_iter(there.into_iter().chain(here).chain(elsewhere)).join(", and ");
     Ok((!causes.is_empty())
         .then(|| format!("{causes}: start and drain it, or give them up with --force")))
 }
@@ -160,7 +195,17 @@ pub(super) fn warnings(admin: &Admin) -> impl Iterator<Item = String> {
     let damage = admin.disk.damaged_logs().map(|_| {
         "storage: the write-ahead log was damaged; check the disk, then remove the folder `damaged` from the data directory".to_owned()
     });
-    queues.into_iter().chain(away).chain(damage)
+    let twins = admin.shared.disk_copies().twins.into_iter().take(PEERS_NAMED).map(|node| {
+format!("twin: two nodes run as {node}, as from copies of one disk; stop one, drain the other and give it a name of its own")
+});
+    let realms =
+        admin.shared.realms.half_full().into_iter().take(PEERS_NAMED).map(|realm| {
+            format!("queue: the queues of realm {realm:?} have reached half their quota")
+        });
+    let copies = &admin.shared.copies;
+    let replicas = (copies.is_strict() && copies.buddy().is_none())
+        .then(|| "storage: strict session replicas have no backup node".to_owned());
+    queues.into_iter().chain(realms).chain(replicas).chain(away).chain(damage).chain(twins)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]

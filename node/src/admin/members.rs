@@ -144,7 +144,7 @@ pub(super) async fn forget(
     let (done, forgotten) = oneshot::channel();
     if let Some(key) = key {
         if !query.force
-            && let Some(why) = super::custody::objection(&admin, key).await?
+            && let Some(why) = super::custody::objection(&admin, key, &name).await?
         {
             return refused(StatusCode::CONFLICT, &why);
         }

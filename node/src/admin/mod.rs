@@ -158,6 +158,7 @@ fn api() -> Api {
         .routes(routes!(storage::backup))
         .routes(routes!(members::members))
         .routes(routes!(members::forget))
+        .routes(routes!(custody::waiting))
         .routes(routes!(members::nearest))
         .routes(routes!(v2x::servers))
         .routes(routes!(overview::overview))

@@ -16,7 +16,7 @@ use crate::mailbox::shard::ShardMail;
 /// How often it is looked whether the node has room for clients: other nodes may be told a little late.
 const SERVICE_PERIOD: Duration = Duration::from_secs(1);
 
-const RESTART: Reason = Reason::Asked("a change of its configuration");
+const RESTART: Reason = Reason::Asked("a change of its configuration or identity");
 
 impl Node {
     /// Says on standard output that the node serves.
@@ -61,6 +61,17 @@ impl Node {
         reason
     }
 
+    fn restart_if_copied(&self) {
+        let Some(original) = self.shared.disk_copies().original else { return };
+        tracing::error!(
+            "peers know another start of this data directory: it is a copy or an old snapshot, and the node restarts with a new log id"
+        );
+        match super::store::mark_copied(self.shared.store(), original) {
+            Ok(()) => self.fleet.managed().restart(),
+            Err(error) => tracing::error!(%error, "the data directory cannot be marked as a copy"),
+        }
+    }
+
     fn wait_for(&mut self, signals: &mut io::Result<Signals>) -> Reason {
         let Signals { terminate, interrupt, hangup, runtime } = match signals {
             Ok(signals) => signals,
@@ -103,6 +114,7 @@ impl Node {
                         }
                     }
                     _ = service.tick() => {
+                        self.restart_if_copied();
                         self.tell_service(is_leaving || *self.wanted.borrow() != Wanted::Serving);
                     }
                     thread = self.alarms.recv() => {

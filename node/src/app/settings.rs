@@ -13,6 +13,7 @@ use verge_broker_core::topic_policy::{RuleError, TopicRule, TopicRules};
 use verge_config::Config;
 use verge_config::memory::Shares;
 use verge_config::sections::SteeringSection;
+use verge_config::text::Text;
 use verge_mesh_proto::MeshConfig;
 use verge_mqtt_proto::{ConnectionConfig, DecodeLimits, QoS, TopicFilter};
 use verge_runtime::clock::wall;
@@ -163,7 +164,11 @@ pub(super) fn topic_rules(config: &Config) -> Result<TopicRules, RuleError> {
         .select
         .iter()
         .filter_map(|filter| Some(TopicRule { uplink: Some(true), ..rule(filter)? }));
-    TopicRules::compile(topics.chain(uplinks).collect())
+    let listeners = config.listeners.iter().map(|it| it.promise.unwrap_or(config.storage.promise));
+    let publishers = listeners
+        .chain(config.sessions.iter().filter_map(|it| it.promise))
+        .map(|Text(promise)| promise);
+    Ok(TopicRules::compile(topics.chain(uplinks).collect())?.with_publishers(publishers.max()))
 }
 
 /// What the store may take of the machine.

@@ -245,6 +245,19 @@ impl Holders {
     }
 }
 
+/// What [`Holders::attach`] would give at a node that reads no warnings: no marks, and a gap.
+#[must_use]
+pub fn attach_none(frame: &[u8]) -> Vec<u8> {
+    [frame, &encode(&(Vec::<Mark>::new(), Some(0_u64)))].concat()
+}
+
+/// What follows a frame and its marks.
+#[must_use]
+pub fn after_marks(frame: &[u8]) -> &[u8] {
+    let parts = postcard::take_from_bytes::<(u8, HandoverFrame, (Vec<Mark>, Option<u64>))>(frame);
+    parts.map_or(&[], |(_, rest)| rest)
+}
+
 #[cfg(test)]
 mod tests {
     use verge_mesh_proto::handover::Body;

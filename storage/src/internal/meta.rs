@@ -2,6 +2,8 @@
 //!
 //! A new kind of row takes its prefix from here. The simulation fails on a row that is not registered.
 
+use verge_model::internal::clock_steps::ClockSteps;
+
 use crate::key::{Key as _, MetaKey};
 use crate::{Family, KeyRange, Store, StoreError};
 
@@ -45,7 +47,21 @@ pub const OUTBOX_RUNS: Rows = Rows { prefix: b"outbox-", is_data: false };
 /// What each peer last reported to hold.
 pub const CUSTODY_REPORTS: Rows = Rows { prefix: b"custody/", is_data: false };
 
-const ALL: [Rows; 15] = [
+/// The retained value that a moving session was last sent on a topic.
+pub const LAST_VALUES: Rows = Rows { prefix: b"last-value/", is_data: false };
+
+/// The latest starts of this directory, and of each peer's.
+pub const STARTS: Rows = Rows { prefix: b"starts/", is_data: false };
+/// The directory is a copy, and takes a new log id at its next start.
+pub const COPIED: Rows = Rows { prefix: b"is-a-copy", is_data: false };
+/// The steps of the wall clock.
+pub const CLOCK_STEPS: Rows = Rows { prefix: b"clock-steps", is_data: false };
+
+const ALL: [Rows; 19] = [
+    STARTS,
+    COPIED,
+    CLOCK_STEPS,
+    LAST_VALUES,
     CUSTODY_REPORTS,
     SETTINGS,
     WARNINGS,
@@ -77,6 +93,12 @@ pub fn has_data(store: &dyn Store) -> Result<bool, StoreError> {
         }
     }
     Ok(false)
+}
+
+/// The stored steps of the wall clock. A row that cannot be read says nothing.
+pub fn clock_steps(store: &dyn Store) -> ClockSteps {
+    let row = store.get(Family::Meta, CLOCK_STEPS.prefix).ok().flatten();
+    row.and_then(|it| postcard::from_bytes(&it).ok()).unwrap_or_default()
 }
 
 #[cfg(test)]

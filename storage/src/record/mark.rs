@@ -17,6 +17,15 @@ impl Record for ReceivedRecord {
     fn encoded_len_hint(&self) -> usize {
         1
     }
+
+    /// In a mesh, the broker appends what it knows of the message.
+    fn decode(bytes: &[u8]) -> Result<Self, super::RecordError> {
+        match bytes {
+            [] => Err(super::RecordError::Empty { record: Self::NAME }),
+            [Self::VERSION, ..] => Ok(Self {}),
+            [version, body @ ..] => Self::decode_old(*version, body),
+        }
+    }
 }
 
 /// The session had this message, whatever became of it; a late fragment must not deliver it again.

@@ -218,3 +218,104 @@ fn a_damaged_log_is_reported_and_its_sessions_come_from_the_replica() {
     assert!(car.connect(a.mqtt));
     receive(&mut car, 0..30);
 }
+
+#[test]
+fn a_session_that_has_moved_gets_what_waited_for_a_replaced_unit() {
+    let site = Site::new();
+    let [r, mut a, b] = road(&site, []);
+    let mut car = subscriber(&a, &r);
+    car.disconnect();
+    pause(millis(500));
+    a.kill();
+    publish(&r, 0..5);
+    assert!(car.connect_patiently(b.mqtt));
+    fs::remove_dir_all(site.path("a.data")).expect("it is the test's");
+    a.start();
+    receive(&mut car, 0..5);
+}
+
+#[test]
+fn a_copied_disk_takes_a_new_log_id_and_loses_nothing() {
+    let site = Site::new();
+    let [r, mut a, b] = road(&site, []);
+    let mut reader = subscriber(&r, &a);
+    a.terminate();
+    let (dir, copy) = (site.path("a.data"), site.path("copy"));
+    assert!(run(std::process::Command::new("cp").arg("-a").args([&dir, &copy])).status.success());
+    a.start();
+    publish(&a, 0..10);
+    receive(&mut reader, 0..10);
+    a.kill();
+    fs::remove_dir_all(&dir).expect("it is the test's");
+    fs::rename(&copy, &dir).expect("it is the test's");
+    r.signal("STOP");
+    b.signal("STOP");
+    a.start();
+    publish(&a, 10..15);
+    r.signal("CONT");
+    b.signal("CONT");
+    receive(&mut reader, 10..15);
+    assert!(a.log().contains("has taken a new log id"));
+}
+
+#[test]
+fn a_value_that_a_client_left_at_a_stalled_node_replaces_no_later_one() {
+    let site = Site::new();
+    let [r, a, b] = road(&site, []);
+    let mut reader = subscriber(&r, &a);
+    let mut car = Client::v5("car");
+    car.connect(a.mqtt);
+    car.publish_with("t", "first", AtLeastOnce, true);
+    car.settle();
+    a.signal("STOP");
+    car.publish_with("t", "open", AtLeastOnce, true);
+    let mut moved = Client::v5("car");
+    moved.connect_patiently(b.mqtt);
+    moved.publish_with("t", "closed", AtLeastOnce, true);
+    moved.settle();
+    a.signal("CONT");
+    reader.work(millis(2_000));
+    let mut last = String::new();
+    until("the reader ends with the later value", || {
+        reader.work(millis(50));
+        while let Some(message) = reader.take() {
+            message.text().clone_into(&mut last);
+        }
+        last == "closed"
+    });
+    for node in [&r, &a, &b] {
+        let mut fresh = Client::v5(&format!("fresh-{}", node.pid()));
+        fresh.connect(node.mqtt);
+        fresh.subscribe("t", AtLeastOnce);
+        assert_eq!(fresh.next().text(), "closed");
+    }
+}
+
+#[test]
+fn a_node_is_not_forgotten_while_messages_wait_for_it_at_a_third() {
+    let site = Site::new();
+    let [r, mut a, b] = road(&site, []);
+    let _car = subscriber(&a, &b);
+    a.kill();
+    publish(&b, 0..3);
+    until("the refusal names them", || {
+        r.ctl_refuses(["forget-node", "a"]).contains("3 messages waiting for it at b")
+    });
+}
+
+#[test]
+fn a_subscriber_that_is_catching_up_loses_nothing_to_a_drain() {
+    let site = Site::new();
+    let [r, a, b] = road(&site, ["queue.messages_max=20", "queue.publisher_hold_max=0s"]);
+    let mut slow = subscriber(&a, &r);
+    publish(&r, 0..1);
+    receive(&mut slow, 0..1);
+    holds(&a, "session_messages", 0);
+    publish(&r, 1..101);
+    holds(&a, "session_messages", 100);
+    slow.vanish();
+    a.ctl(["drain", "--stay"]);
+    publish(&r, 101..121);
+    assert!(slow.connect(b.mqtt));
+    receive(&mut slow, 1..121);
+}

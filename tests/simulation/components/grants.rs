@@ -16,9 +16,9 @@ use crate::world::{Act, World};
 pub(super) const FORBIDDEN: &str = "forbidden/";
 
 /// The first levels of all other topics.
-const GRANTED: [&str; 12] = [
+const GRANTED: [&str; 14] = [
     "east", "west", "$aws", "cmd", "denm", "job", "lane", "news", "position", "road", "sign",
-    "wills",
+    "wills", "tel", "log",
 ];
 
 /// Returns the stolen unit.

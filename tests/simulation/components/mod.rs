@@ -15,7 +15,7 @@ use verge_storage::internal::meta;
 use verge_storage::{Batch, KeyRange, MemoryStore, Store as _};
 
 use crate::client::Terms;
-use crate::family::{BORDERS, Family, SKEWS};
+use crate::family::{BORDERS, Family, OVERLAPS};
 use crate::plan::{Part, Plan, TROUBLE};
 use crate::scenario;
 use crate::seeds::number;
@@ -51,7 +51,7 @@ fn seeds() -> impl Iterator<Item = u64> {
         (None, Some(first)) => vec![(first, number("VERGE_SIM_SEEDS").unwrap_or(1))],
         (None, None) => {
             let round = number("VERGE_SIM_ROUND").unwrap_or(0);
-            let sizes = (0..=SKEWS)
+            let sizes = (0..=OVERLAPS)
                 .step_by(BORDERS as usize)
                 .map(|first| (first, Family::around(first).len() as u64));
             sizes.map(|(first, count)| (first + round * count, count)).collect()

@@ -128,7 +128,7 @@ impl World {
             }
             Act::Fade { client, how } => {
                 let wire = self.clients[client].conn.and_then(|conn| self.wires.get_mut(&conn));
-                wire.into_iter().for_each(|wire| wire.fading = Some(how));
+                wire.into_iter().for_each(|wire| wire.fading = wire.fading.or(Some(how)));
             }
             Act::TakeOver { client, to } => self.take_over(client, to),
             Act::Publish { client, topic, qos } => {

@@ -25,7 +25,10 @@ impl World {
             let entry = core.filter(|_| is_replica).and_then(|core| core.registry_entry(&key));
             // The new session may have been registered before its CONNACK arrived.
             let before = self.nodes[client.last_served_by.unwrap_or(node)].id.key();
-            entry.is_some_and(|entry| entry.open_fragments().any(|log| log.node == before))
+            // It names the segment of a token too, but has no subscriptions yet.
+            entry
+                .filter(|it| it.has_subscriptions())
+                .is_some_and(|entry| entry.open_fragments().any(|log| log.node == before))
         };
         let witness = (0..self.nodes.len()).filter(is_linked).find(|other| knows(*other));
         if let Some(witness) = witness {

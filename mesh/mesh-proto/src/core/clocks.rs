@@ -9,6 +9,12 @@ use crate::output::Lane;
 use crate::wire::Frame;
 
 impl MeshCore {
+    /// What the clock skipped in earlier incarnations, whose deadlines the forward logs may have.
+    #[doc(hidden)]
+    pub fn restore_clock_skips(&mut self, skips: ClockSkips) {
+        self.wall_clocks.skips = skips;
+    }
+
     /// Tells all peers if the wall clock has stepped. Call it before sending anything that carries a time.
     pub fn watch_wall_clock(&mut self, now: Now) {
         if self.wall_clocks.has_stepped(now) {

@@ -87,6 +87,7 @@ impl MeshCore {
         self.registry.forget_abroad(node);
         self.registry.forget_reminders(node);
         self.receivers.forget(node, &mut self.fx);
+        self.starts.forget(node, &mut self.fx.batch);
         self.senders.forget(node, &mut self.fx);
         self.release_held(node);
         self.flushes.forget(node);

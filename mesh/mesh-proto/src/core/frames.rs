@@ -18,6 +18,7 @@ impl MeshCore {
             return;
         }
         self.counters.frames += 1;
+        self.starts.confirm(peer, &mut self.fx.batch);
         self.receivers.tell_time(now.mono);
         let taken = match LinkFrame::decode(frame) {
             Ok(Some(LinkFrame::Released(frame))) => self.take(peer, frame, now),

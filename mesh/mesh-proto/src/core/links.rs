@@ -7,12 +7,15 @@ use verge_model::{Class, Mutation, NodeId, NodeKey, Now, Role};
 
 use super::MeshCore;
 use super::settings::REVOKED;
+use super::starts::Verdict;
 use crate::effects::LinkState;
 use crate::membership::TWINS;
 use crate::output::{Lane, LinkKind, Output};
 use crate::regions::region_key;
 use crate::wire::{Features, Frame, Hello};
 use crate::{Addresses, MEMBERS_MAX, NodeInfo, WIRE_ABROAD, WIRE_VERSION_MIN};
+
+const COPIED: &str = "this node's data directory is a copy, and needs a new log id";
 
 impl MeshCore {
     /// A link is there. `peer` is who the certificate says it is, `addr` where it was dialled or
@@ -34,7 +37,10 @@ impl MeshCore {
         }
         self.end_link(key, kind, now);
         self.fx.set_link(key, kind, LinkState::Greeting);
-        let frame = self.hello_for(key);
+        let mut frame = self.hello_for(key);
+        if self.version_max > WIRE_VERSION_MIN {
+            frame = self.starts.after(frame, key);
+        }
         self.fx.push(Output::Hello { peer: key, kind, frame });
         self.settle();
     }
@@ -82,7 +88,19 @@ impl MeshCore {
             }
             LinkState::Greeting => {}
         }
-        let (features, _) = Features::of(&frame);
+        let (features, trailer) = Features::of(&frame);
+        // On a relayed link a proof stands there.
+        let trailer = if self.fx.is_relayed(key, kind) { &[] } else { trailer };
+        let verdict = self.starts.judge(peer, trailer, now.mono);
+        if verdict == Verdict::OtherProcess {
+            // Two copies of a disk can agree in incarnation and log id.
+            for other in LinkKind::ALL.into_iter().filter(|it| *it != kind) {
+                if self.fx.established(key, other) {
+                    self.end_link(key, other, now);
+                    self.refuse(peer.clone(), other, "the node restarted".to_owned());
+                }
+            }
+        }
         let hello = match Frame::decode(frame) {
             Ok(Some(Frame::Hello(hello))) => hello,
             Ok(_) => {
@@ -97,6 +115,7 @@ impl MeshCore {
         let accepted = hello
             .validate(&self.own, self.version_max)
             .and_then(|()| if self.settings.is_revoked(key) { Err(REVOKED.into()) } else { Ok(()) })
+            .and_then(|()| if verdict == Verdict::Copy { Err(COPIED.into()) } else { Ok(()) })
             .and_then(|()| self.membership.check(peer, &hello.info))
             .and_then(|()| self.grants().admit(&hello.info).map_err(|it| it.to_string()))
             .and_then(|()| self.check_life(key, kind, &hello.info, now));

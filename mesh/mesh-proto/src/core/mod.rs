@@ -29,6 +29,7 @@ mod new_disk;
 mod relay;
 mod relay_pace;
 mod settings;
+pub(crate) mod starts;
 mod sweep;
 mod warnings;
 
@@ -87,6 +88,7 @@ pub struct MeshCore {
     wall_clocks: WallClocks,
     settings: Settings,
     new_disks: new_disk::NewDisks,
+    starts: starts::Starts,
     reviewed: grants::Reviewed,
     /// From when a member that was not heard of since the start is taken to be away.
     settled_at: Millis,
@@ -199,6 +201,7 @@ impl MeshCore {
             counters: Counters::default(),
             settings: Settings::default(),
             new_disks: <_>::default(),
+            starts: <_>::default(),
             reviewed: <_>::default(),
             twins: BTreeMap::new(),
             sought: BTreeMap::new(),

@@ -59,6 +59,13 @@ impl MeshCore {
         self.membership.is_joining() && !self.membership.has_met_all()
     }
 
+    /// Whether messages are kept for a peer that has a new disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holds_for(&self, peer: NodeKey) -> bool {
+        self.new_disks.holds_for(peer)
+    }
+
     /// Whether peers hold messages until this node has the sessions of its earlier disk.
     #[doc(hidden)]
     #[must_use]

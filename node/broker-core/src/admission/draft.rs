@@ -46,7 +46,7 @@ impl Draft {
     /// The message as it is published now.
     pub(crate) fn into_message(self, shared: &NodeShared, now: Now) -> Message {
         let Self { id, publisher, topic, payload, qos, retain, expiry_secs, properties } = self;
-        Message {
+        let mut message = Message {
             id: id.unwrap_or_else(|| shared.next_message_id()),
             stamp: shared.stamp_for(&topic, retain, now),
             expires_at: expiry_secs.map(|secs| now.wall + Duration::from_secs(secs.into())),
@@ -58,6 +58,10 @@ impl Draft {
             properties,
             payload,
             row: None,
+        };
+        if retain {
+            shared.retained.order_own(&mut message);
         }
+        message
     }
 }

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 pub use verge_broker_types::options::Copying;
 use verge_model::{Class, NodeKey};
 use verge_storage::key::{CopiedLog, Key as _, KeyRange, MetaKey};
+use verge_storage::promise::Promise;
 use verge_storage::{Batch, Family, LogKey, Op, Store, StoreError};
 
 use self::record::CopyWriter;
@@ -182,6 +183,11 @@ impl Elsewhere {
             }
         }
         this
+    }
+
+    /// The level of the commit. A node overwrites its replica after a power failure, so it must keep what was acknowledged.
+    pub(crate) fn promise(&self, least: Promise) -> Promise {
+        if self.sessions && least > Promise::Memory { Promise::Synced } else { least }
     }
 
     /// Whether all is said with the commit.

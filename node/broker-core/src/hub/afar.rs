@@ -122,6 +122,9 @@ impl Hub {
         } else {
             None
         };
+        if message.retain && is_for_here {
+            self.shared.retained.order_foreign(&mut message, &mut self.batch);
+        }
         let mut plan =
             self.planner.plan_forwarded(&message, origin, extent, again, now, &mut self.batch);
         if message.retain {

@@ -12,11 +12,16 @@ use crate::shard::api::ShardIndex;
 /// How often shards are asked whether the sessions of an earlier disk are back.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
+/// Nodes to which sessions have moved get this long to ask for their segments.
+const ROUNDS_MIN: u32 = 5;
+
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     issuers: Vec<NodeKey>,
     state: CatchUp,
     ask_at: Millis,
+    /// How often they were asked.
+    rounds: u32,
     /// Shards that have yet to answer.
     unanswered: u16,
     /// Whether all sessions had been offered when they were asked, and none has any left to claim.
@@ -84,7 +89,9 @@ impl Hub {
         if self.own_sessions_due().is_some_and(|due| due <= now.mono) {
             self.progress.ask_at = now.mono + ASK_EVERY;
             self.progress.unanswered = self.config.shards;
-            self.progress.is_complete = self.core.has_all_offers(now.mono);
+            self.progress.rounds += 1;
+            self.progress.is_complete =
+                self.progress.rounds > ROUNDS_MIN && self.core.has_all_offers(now.mono);
             let ask = |to| HubAction::Mail(ShardIndex(to), ToShard::ClaimOwnSessions);
             self.outputs.extend((0..self.config.shards).map(ask));
         }
@@ -95,6 +102,7 @@ impl Hub {
         self.progress.is_complete &= count == 0 && self.core.has_all_offers(now.mono);
         if self.progress.unanswered == 0 && self.progress.is_complete {
             tracing::info!("the sessions of this node's earlier disk are back");
+            self.progress.rounds = 0;
             self.core.sessions_are_back();
         }
     }

@@ -43,6 +43,9 @@ impl Hub {
 
     fn keep_found(&mut self, found: &Found, now: Now) {
         let Found { topic, value, due } = found;
+        if let Some(mut message) = value.message.clone() {
+            self.shared.retained.order_foreign(&mut message, &mut self.batch);
+        }
         let before = self.shared.retained.get(topic.as_str()).and_then(|kept| kept.message);
         match self.shared.retained.learn(topic, value.clone(), *due, now.wall) {
             Learnt::Taken => {}
@@ -50,6 +53,7 @@ impl Hub {
             Learnt::Full => return self.repair.note_no_room(found.bytes(), now.mono),
         }
         self.shared.retained.note_set(topic.as_str(), value.stamp, now);
+        value.message.iter().for_each(|it| self.shared.retained.note_author(it, now));
         let message = value.message.as_deref().map(message_to_record);
         let record =
             RetainedRecord { stamp: value.stamp, node: value.node, message, extent: value.extent };
@@ -64,7 +68,11 @@ impl Hub {
         if is_change {
             let mut plan = self.planner.plan_learnt(&message, value, now, &mut self.batch);
             // A session that is moving here gets the value from the node that it leaves.
+            let planned = plan.deliveries.len();
             self.leave_to_older_logs(&mut plan, Some(RouteHead::default()), now);
+            if plan.deliveries.len() < planned {
+                self.planner.forget_early(topic.as_str(), value);
+            }
             self.deliver_from_afar(plan.deliveries, false);
         }
     }

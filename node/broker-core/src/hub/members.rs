@@ -48,6 +48,9 @@ impl Hub {
     /// Shares what the core has learnt of peers' clocks.
     pub(super) fn take_peer_clocks(&mut self, now: Now) {
         self.shared.own_clock.observe(now);
+        if self.shared.own_clock.store(&mut self.batch) {
+            self.promise = verge_storage::Promise::Synced;
+        }
         while let Some((node, base)) = self.core.poll_peer_clock() {
             let skips = self.core.peer_clock_skips(node);
             let report = self.shared.peer_clocks.set(node, base, skips, now);

@@ -179,6 +179,7 @@ impl Hub {
             outputs: Actions::new(),
         };
         this.core.open_channels();
+        this.core.restore_clock_skips(this.shared.own_clock.skips());
         this.core.claim_own_sessions();
         this.shared.wills.restore(this.core.published_wills());
         this.refresh_peers();
@@ -204,6 +205,7 @@ impl Hub {
     /// The peer's greeting on a link.
     pub fn handle_hello(&mut self, peer: &NodeId, kind: LinkKind, frame: Bytes, now: Now) {
         self.core.handle_hello(peer, kind, frame, now);
+        *self.shared.custody.copies.write() = self.core.disk_copies(now.mono);
         self.drain(now);
         if kind == LinkKind::Fast && self.core.is_linked(peer.key(), kind) {
             self.linked(peer.key(), now);
@@ -215,6 +217,10 @@ impl Hub {
     fn linked(&mut self, peer: NodeKey, now: Now) {
         self.note_heard(peer);
         self.note_versions();
+        match self.core.holds_for(peer) {
+            true => self.shared.custody.replaced.write().insert(peer),
+            false => self.shared.custody.replaced.write().remove(&peer),
+        };
         self.set_reachable(peer, true);
         self.mail_all(|| Mail::PeerUp(peer));
         self.refresh_peers();
@@ -535,6 +541,7 @@ impl Hub {
             self.next_ticket += 1;
             if self.shared.copies.is_strict() {
                 self.durable.elsewhere = Elsewhere::of(&self.batch);
+                self.promise = self.durable.elsewhere.promise(self.promise);
             }
             self.shared.copies.mirror(&mut self.batch);
             let durable = std::mem::take(&mut self.durable);

@@ -16,6 +16,7 @@ use verge_storage::{Family, LogKey, Op, StoreError};
 
 use super::Hub;
 use crate::custody::{Bound, Holdings, Part};
+use crate::record::ForwardRecord;
 
 /// How often the node counts.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -23,6 +24,10 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// A busy node reports once in this time on average, and at most [`BURST`] times in a row.
 const SPACING: Duration = Duration::from_secs(60);
 const BURST: u32 = 20;
+
+/// How much of a forward log is read to see whether subscribers wait for it. The rest counts as theirs.
+const READ_ROWS_MAX: usize = 65_536;
+const READ_BYTES_MAX: usize = 8 << 20;
 
 /// With no more peers than this, all of them follow the counts.
 const FEW_PEERS: usize = 8;
@@ -37,7 +42,7 @@ struct Report {
 /// What decommissioning a node would lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Loss {
-    /// What it held by its last report. `None` if it reports only to regional nodes.
+    /// What it held by its last report. `None` if it reports only to regional nodes, or never had a link here.
     pub held: Option<Holdings>,
     /// Messages that wait here for its subscribers.
     pub waiting: u64,
@@ -121,13 +126,22 @@ impl Hub {
         let logs = self.core.held_for_peers().into_iter().filter(|log| log.peer == node);
         // Without subscribers it is sent only retained messages and warnings, which all nodes have.
         let is_subscribed = self.core.remote_routes().any(|(origin, _)| origin == node);
-        let waiting = logs.filter(|_| is_subscribed).map(|log| log.messages).sum();
+        let mut waiting = 0;
+        for log in logs.filter(|_| is_subscribed) {
+            let key = LogKey::Forward { peer: node, class: log.class };
+            let rows =
+                self.shared.store().read_log(key, log.acked + 1, READ_ROWS_MAX, READ_BYTES_MAX)?;
+            let records = rows.iter().filter_map(|(_, row)| ForwardRecord::decode(row).ok());
+            let unaddressed =
+                records.filter(|it| !it.targets.plain && it.targets.groups.is_empty()).count();
+            waiting += log.messages.saturating_sub(unaddressed as u64);
+        }
         Ok(Loss { held: self.last_report(node)?, waiting })
     }
 
     fn last_report(&self, node: NodeKey) -> Result<Option<Holdings>, StoreError> {
         let row = self.shared.store().get(Family::Meta, &key_of(node))?;
-        Ok(row.map_or(Some(Holdings::default()), |row| {
+        Ok(row.map_or(self.core.info(node).map(|_| Holdings::default()), |row| {
             postcard::from_bytes::<Report>(&row).ok()?.held
         }))
     }
@@ -192,6 +206,7 @@ impl Hub {
                 }
             };
         *custody.smaller.write() = self.shared.peers().iter().copied().filter(is_smaller).collect();
+        *custody.copies.write() = self.core.disk_copies(now.mono);
         *custody.soon_forgotten.write() = self.core.soon_forgotten(now.mono);
     }
 

@@ -91,6 +91,11 @@ impl Planner {
         self.plan_matches(&self.matches, message, None, now, batch)
     }
 
+    /// Some subscriber was not sent such a value after all, so its addressed copy must reach everybody.
+    pub(crate) fn forget_early(&mut self, topic: &str, value: &RetainedValue) {
+        self.sent_early.remove(topic, (value.stamp, value.node));
+    }
+
     /// Plans `message`, which stands for the kept value, for those of its subscribers that `is_due`.
     pub(crate) fn plan_restated(
         &mut self,
@@ -107,6 +112,25 @@ impl Planner {
         let due = self.matches.locals.iter().filter(|found| is_due(found.session));
         self.deliver(due, message, now, batch, &mut plan);
         plan
+    }
+
+    /// Lets the kept value follow a message of this node that was [ordered](crate::retained) before it.
+    #[cold]
+    pub(super) fn follow_with_kept(
+        &mut self,
+        older: &Message,
+        now: Now,
+        batch: &mut Batch,
+        plan: &mut Plan,
+    ) {
+        if let Some(kept) =
+            self.shared.retained.get(older.topic.as_str()).filter(|it| it.stamp > older.stamp)
+        {
+            let message = kept.restatement(&older.topic, older.qos, &self.shared, now.wall);
+            let restated = self.plan_restated(&message, &kept, |_| true, now, batch);
+            plan.stored |= restated.stored;
+            plan.deliveries.extend(restated.deliveries);
+        }
     }
 
     /// Finds who is sent a value of `node` that is not addressed to this one.
@@ -232,6 +256,7 @@ impl Planner {
                 && retained.apply(&message.topic, value));
         if changed {
             retained.note_set(message.topic.as_str(), stamp, now);
+            retained.note_author(message, now);
             batch.put_retained(message.topic.as_str(), &record);
         }
         changed

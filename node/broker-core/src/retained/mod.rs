@@ -18,6 +18,7 @@
 mod index;
 mod publication;
 mod store;
+mod writers;
 
 #[cfg(test)]
 mod tests;

@@ -10,6 +10,7 @@ use verge_mqtt_proto::TopicName;
 use verge_mqtt_proto::message::Message;
 
 use super::index::Index;
+use super::writers::Author;
 use super::{RetainedLimits, RetainedValue, is_own};
 use crate::own_clock::OwnClock;
 use crate::realms::RealmQuota;
@@ -18,6 +19,9 @@ use crate::router::trie::walk::Walked;
 
 /// Bytes of a slot, and of its places among those that are due and in the index.
 const SLOT_BYTES: usize = 160;
+
+/// Bytes of a message's writer, with the properties that hold it.
+const WRITER_BYTES: usize = 128;
 
 /// How often a topic is kept beside its message: in the trie and in those two places.
 const TOPIC_COPIES: usize = 3;
@@ -58,6 +62,16 @@ struct Slot {
     due: Option<UnixMillis>,
     /// When it was set, if its stamp was ahead of the clock then; else 0.
     ahead_at: Millis,
+    /// When it was set, if it has an author; 0 if that was before the start.
+    set_at: Millis,
+    /// The author of a tombstone, which has no message to say so.
+    removed_by: Option<Box<Author>>,
+}
+
+impl Slot {
+    fn new(value: RetainedValue, due: Option<UnixMillis>) -> Self {
+        Self { value, due, ahead_at: Millis(0), set_at: Millis(0), removed_by: None }
+    }
 }
 
 impl Store {
@@ -74,6 +88,31 @@ impl Store {
         let Slot { value, ahead_at, .. } = &**self.slots.get(topic)?;
         let passed = if ahead_at.0 == 0 { 0 } else { now.0.saturating_sub(ahead_at.0) };
         Some(Hlc(value.stamp.0.saturating_add(Hlc::from_wall(UnixMillis(passed)).0)))
+    }
+
+    pub(super) fn author(&self, topic: &str) -> Option<Author> {
+        let slot = self.slots.get(topic)?;
+        slot.value.message.as_deref().map_or(slot.removed_by.as_deref().copied(), Author::of)
+    }
+
+    pub(super) fn age(&self, topic: &str, now: Millis) -> Duration {
+        now.since(self.slots.get(topic).map_or(Millis(0), |slot| slot.set_at))
+    }
+
+    pub(super) fn note_author(&mut self, topic: &str, author: Author, now: Millis) {
+        if let Some(slot) = self.slots.get_mut(topic) {
+            slot.set_at = now;
+            slot.removed_by = slot.value.message.is_none().then(|| Box::new(author));
+        }
+    }
+
+    /// Gives a topic's value a greater stamp.
+    pub(super) fn lift(&mut self, topic: &str, stamp: Hlc) -> Option<&RetainedValue> {
+        let value = &mut self.slots.get_mut(topic)?.value;
+        value.stamp = stamp;
+        value.message.iter_mut().for_each(|it| Arc::make_mut(it).stamp = stamp);
+        self.index.iter_mut().for_each(|index| index.set(topic, Some(value)));
+        Some(value)
     }
 
     pub(super) fn note_ahead(&mut self, topic: &str, now: Millis) {
@@ -100,7 +139,7 @@ impl Store {
         let Some(slot) = self.slots.get(topic) else { return };
         if slot.value.message.is_none() && due.is_some() && due != slot.due {
             let value = slot.value.clone();
-            self.replace(topic, Slot { value, due, ahead_at: Millis(0) });
+            self.replace(topic, Slot::new(value, due));
         }
     }
 
@@ -110,7 +149,7 @@ impl Store {
             Some(message) => message.expires_at,
             None => Some(value.stamp.wall() + tombstone_ttl),
         };
-        self.replace(topic, Slot { value, due, ahead_at: Millis(0) });
+        self.replace(topic, Slot::new(value, due));
     }
 
     /// Makes tombstones of messages that have expired, at most `limit`.
@@ -127,17 +166,15 @@ impl Store {
                 return;
             }
             let value = self.get(&topic).expect("what expires is there");
-            let deadline = value.message.as_ref().and_then(|message| message.expires_at);
-            if let due @ Some(_) = deadline.map(|at| clock.adjust(at)).filter(|at| *at > wall) {
-                self.replace(&topic, Slot { value: value.clone(), due, ahead_at: Millis(0) });
+            let deadline =
+                value.message.as_ref().and_then(|it| Some(clock.deadline_of(it, it.expires_at?)));
+            if let due @ Some(_) = deadline.filter(|at| *at > wall) {
+                self.replace(&topic, Slot::new(value.clone(), due));
                 continue;
             }
             // The stamp stays, so that a value older than the expired one does not take its place.
             let value = RetainedValue { message: None, ..value.clone() };
-            self.replace(
-                &topic,
-                Slot { value, due: Some(at + tombstone_ttl), ahead_at: Millis(0) },
-            );
+            self.replace(&topic, Slot::new(value, Some(at + tombstone_ttl)));
         }
     }
 
@@ -295,7 +332,8 @@ pub(super) fn memory_bytes(topic: &str, message: Option<&Message>) -> usize {
     }
     let levels = 1 + topic.bytes().filter(|byte| *byte == b'/').count();
     let of_message = message.map_or(0, |message| size_of::<Message>() + message.queue_bytes());
-    SLOT_BYTES + TOPIC_COPIES * topic.len() + LEVEL_BYTES * levels + of_message
+    let of_writer = message.and_then(|it| it.properties.writer()).map_or(0, |_| WRITER_BYTES);
+    SLOT_BYTES + of_writer + TOPIC_COPIES * topic.len() + LEVEL_BYTES * levels + of_message
 }
 
 fn bytes(value: &RetainedValue) -> usize {

@@ -407,6 +407,7 @@ impl Shard {
             Effect::Filled(buddy) => self.say_of_copies(CopySaid::Filled(buddy)),
             Effect::Gathered(gathered) => self.gathered(*gathered, now),
             Effect::Replay(no) => self.replay_ready(no),
+            Effect::Arm(no) => self.arm(no),
             Effect::Restated { sessions, failures } => self.restated(&sessions, failures),
         }
     }
@@ -458,6 +459,7 @@ impl Shard {
             }
             Effect::Leave(sessions) => self.stay(sessions, now),
             Effect::Replay(no) => self.replay_ready(no),
+            Effect::Arm(no) => self.arm(no),
             // Its rows are there still, and mean nothing in this life.
             Effect::Gone(_) | Effect::WillOver(_) | Effect::WillPublished(_) => {}
             // As every failure, it lets all of them be written again.
@@ -530,6 +532,11 @@ impl Shard {
             Body::Copied { taken } => self.copy_found(from, &client, (fragment, claim), taken),
             Body::Sealed(header) => {
                 self.learn_gathered(&client, (header.fragment, claim), now);
+                if let Some(session) =
+                    self.open_of(&client).and_then(|no| self.sessions.get_mut(&no))
+                {
+                    session.note_trailer(header.fragment, bytes);
+                }
                 // The giver names the log it has, whatever was asked for.
                 self.import(&client, header.fragment, claim, now, |import| {
                     import.handle_sealed(header)

@@ -102,6 +102,8 @@ pub struct TopicRules {
     by_filter: LevelTrie<Vec<u16>>,
     /// The most that any of them promises.
     strictest: Option<Promise>,
+    /// The most that a listener or a session rule promises, for any topic.
+    publishers: Option<Promise>,
     /// The rules of the latest reload, which apply instead. The lock is taken only if there was one.
     reloaded: RwLock<Option<Box<Self>>>,
     reloads: AtomicU32,
@@ -126,6 +128,13 @@ impl TopicRules {
         }
         let strictest = rules.iter().filter_map(|rule| rule.promise).max();
         Ok(Self { rules, by_filter, strictest, ..Self::default() })
+    }
+
+    /// The same at a node where some publishers are promised this much.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_publishers(self, publishers: Option<Promise>) -> Self {
+        Self { publishers, ..self }
     }
 
     pub(crate) fn replace(&self, rules: Self) {
@@ -198,8 +207,9 @@ impl TopicRules {
         if self.reloads() > 0 {
             return self.current(|it| it.packet_id_promise(least));
         }
-        let strictest = self.strictest.filter(|_| !Mutation::PacketIdsNotSynced.is_on());
-        strictest.map_or(least, |promise| promise.max(least))
+        let is_durable =
+            self.strictest.max(self.publishers).max(Some(least)) > Some(Promise::Memory);
+        if is_durable && !Mutation::PacketIdsNotSynced.is_on() { Promise::Synced } else { least }
     }
 
     /// The promise at which a subscription is stored: the strictest of the topics that it may match, and at `least`
@@ -209,6 +219,7 @@ impl TopicRules {
         if self.reloads() > 0 {
             return self.current(|it| it.subscription_promise(filter, least));
         }
+        let least = self.publishers.map_or(least, |it| it.max(least));
         if self.strictest <= Some(least) {
             return least;
         }
@@ -318,7 +329,10 @@ mod tests {
         assert_eq!(rules.custody_promise("7/command/stop", least), Promise::Synced);
         assert_eq!(rules.custody_promise("cam/7", least), least);
         assert_eq!(rules.packet_id_promise(least), Promise::Synced);
-        assert_eq!(TopicRules::default().packet_id_promise(least), least);
+        assert_eq!(TopicRules::default().packet_id_promise(least), Promise::Synced);
+        assert_eq!(TopicRules::default().packet_id_promise(Promise::Memory), Promise::Memory);
+        let listener = TopicRules::default().with_publishers(Some(Promise::Synced));
+        assert_eq!(listener.subscription_promise(&filter("7"), least), Promise::Synced);
     }
 
     #[test]

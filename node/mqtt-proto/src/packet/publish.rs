@@ -8,6 +8,7 @@ use std::ops::Deref;
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
+use verge_model::internal::writer::Writer;
 use verge_model::limits::MQTT_REMAINING_LENGTH_MAX;
 
 use super::PacketType;
@@ -358,7 +359,14 @@ impl From<&super::connect::WillProperties<'_>> for OwnedPublishProperties {
 /// The properties of a message that is kept. Most have none, and one word for it; read as
 /// [`OwnedPublishProperties`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct KeptProperties(Option<Box<(OwnedPublishProperties, usize)>>);
+pub struct KeptProperties(Option<Box<Kept>>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct Kept {
+    properties: OwnedPublishProperties,
+    bytes: usize,
+    writer: Option<Writer>,
+}
 
 static NO_PROPERTIES: OwnedPublishProperties = OwnedPublishProperties {
     payload_format_indicator: None,
@@ -373,7 +381,20 @@ impl KeptProperties {
     #[must_use]
     #[inline]
     pub fn bytes(&self) -> usize {
-        self.0.as_deref().map_or(0, |(_, bytes)| *bytes)
+        self.0.as_deref().map_or(0, |kept| kept.bytes)
+    }
+
+    /// Known of a client's retained message in a mesh. No subscriber is told.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn writer(&self) -> Option<Writer> {
+        self.0.as_deref()?.writer
+    }
+
+    #[doc(hidden)]
+    pub fn set_writer(&mut self, writer: Writer) {
+        self.0.get_or_insert_default().writer = Some(writer);
     }
 }
 
@@ -381,14 +402,14 @@ impl Deref for KeptProperties {
     type Target = OwnedPublishProperties;
 
     fn deref(&self) -> &OwnedPublishProperties {
-        self.0.as_deref().map_or(&NO_PROPERTIES, |(properties, _)| properties)
+        self.0.as_deref().map_or(&NO_PROPERTIES, |kept| &kept.properties)
     }
 }
 
 impl From<OwnedPublishProperties> for KeptProperties {
     fn from(properties: OwnedPublishProperties) -> Self {
         let bytes = (!properties.is_empty()).then(|| properties.bytes());
-        Self(bytes.map(|bytes| Box::new((properties, bytes))))
+        Self(bytes.map(|bytes| Box::new(Kept { properties, bytes, writer: None })))
     }
 }
 

@@ -25,6 +25,7 @@ use verge_model::{Epoch, MessageId};
 use self::lane::Lane;
 pub use self::loan::{Lent, Loan};
 use self::passing::Passing;
+use self::streams::AwayTags;
 use self::window::Window;
 use super::inflight::InflightList;
 use super::packet_id::PacketIds;
@@ -202,6 +203,7 @@ pub struct Outbound {
     behind: bool,
     /// Whether it keeps little in memory.
     is_thrifty: bool,
+    away_tags: AwayTags,
     bytes: usize,
 }
 
@@ -223,6 +225,7 @@ impl Outbound {
             recalled: false,
             behind: false,
             is_thrifty: false,
+            away_tags: AwayTags::NONE,
             bytes: 0,
         }
     }

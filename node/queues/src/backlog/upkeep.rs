@@ -123,6 +123,7 @@ impl Backlog {
         let Ok(page) = io.store.scan(Family::Meta, range, CHUNK) else {
             return *read_at = io.now.mono + READ_RETRY;
         };
+        let steps = verge_storage::internal::meta::clock_steps(io.store);
         let mut is_damaged = page.damaged.is_some();
         self.upkeep.unread = page.rest;
         for (key, value) in &page.rows {
@@ -136,7 +137,7 @@ impl Backlog {
             }
             self.queue.fill_of(&head).add(&head);
             self.insert(
-                Id { at: self.clock.restore(wall, io.now), seq },
+                Id { at: self.clock.restore(steps.correct(wall), io.now), seq },
                 head,
                 Entry::Recovered,
                 io,

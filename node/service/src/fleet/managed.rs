@@ -167,7 +167,9 @@ impl Managed {
         self.restart.send_replace(false);
     }
 
-    pub(super) fn restart(&self) {
+    /// Asks the node to restart.
+    #[doc(hidden)]
+    pub fn restart(&self) {
         self.restart.send_replace(true);
     }
 

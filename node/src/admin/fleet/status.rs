@@ -66,7 +66,7 @@ impl Admin {
     /// The status, without what only the shards know.
     pub(in crate::admin) fn resources(&self, of: &Fleet) -> Status {
         let alarm = |line: String| match line.split_once(": ") {
-            Some((kind @ ("storage" | "memory" | "queue" | "decommission"), message)) => {
+            Some((kind @ ("storage" | "memory" | "queue" | "decommission" | "twin"), message)) => {
                 Alarm::new(kind, message)
             }
             Some(_) | None => Alarm::new("warning", line),

@@ -103,11 +103,13 @@ impl Replicas {
     ) -> Result<(), String> {
         let known = self.head(origin);
         let replica = self.origins.entry(origin).or_default();
+        let follows = known.is_some_and(|known| known.incarnation == ops.incarnation)
+            && self.heads.validate_op(&Dot::new(origin, ops.first)).is_ok();
+        // The origin answers a resync with operations if it still has them.
+        replica.resyncing &= !follows;
         if replica.resyncing {
             return Ok(());
         }
-        let follows = known.is_some_and(|known| known.incarnation == ops.incarnation)
-            && self.heads.validate_op(&Dot::new(origin, ops.first)).is_ok();
         if !follows || replica.staged.is_some() {
             replica.resyncing = true;
             replica.staged = None;

@@ -2,13 +2,15 @@
 //! its subscriptions (an add-wins set) and its open log segments.
 
 mod encoding;
+pub(crate) mod tombstones;
 
 use std::collections::BTreeMap;
 
 use crdts::{CmRDT, CvRDT, LWWReg, Orswot, ResetRemove};
 use serde::{Deserialize, Serialize};
-use verge_model::{Claim, Mutation, NodeKey};
+use verge_model::{Claim, Mutation, NodeKey, UnixMillis};
 
+use self::tombstones::{Tombstones, is_tombstone};
 use super::abroad::ANYWHERE;
 use crate::limits::{
     ENTRY_BYTES_MAX, ENTRY_DRAINED_KEPT, ENTRY_FRAGMENTS_MAX, ENTRY_SUBSCRIPTIONS_MAX,
@@ -124,6 +126,17 @@ impl RegistryEntry {
     /// Records what is subscribed to under `claim` for each of these filters, or that nothing is.
     /// The entry is looked through once, however many there are.
     pub fn change(&mut self, claim: Claim, changes: BTreeMap<String, Option<SubscriptionEntry>>) {
+        self.change_at(claim, changes, UnixMillis(0));
+    }
+
+    /// The same, with the time that orders them against tombstones.
+    #[doc(hidden)]
+    pub fn change_at(
+        &mut self,
+        claim: Claim,
+        changes: BTreeMap<String, Option<SubscriptionEntry>>,
+        at: UnixMillis,
+    ) {
         let mut held: BTreeMap<String, Vec<SubscriptionEntry>> = BTreeMap::new();
         for known in self.subscriptions.iter() {
             if changes.contains_key(&known.val.filter) {
@@ -139,7 +152,7 @@ impl RegistryEntry {
                 self.remove(known);
             }
             if let Some(subscription) = wanted {
-                self.add(claim, subscription);
+                self.add(claim, subscription, at);
             }
         }
         let clock = self.subscriptions.clock();
@@ -157,7 +170,7 @@ impl RegistryEntry {
         let kept = self.subscriptions().into_values();
         let all: Vec<_> = self.subscriptions.iter().map(|held| held.val.clone()).collect();
         all.into_iter().for_each(|subscription| self.remove(subscription));
-        kept.for_each(|subscription| self.add(claim, subscription));
+        kept.for_each(|subscription| self.add(claim, subscription, UnixMillis(0)));
     }
 
     /// Records that a filter is not subscribed to any more.
@@ -312,7 +325,7 @@ impl RegistryEntry {
     /// Whether the session wants anything.
     #[must_use]
     pub fn has_subscriptions(&self) -> bool {
-        self.subscriptions.iter().next().is_some()
+        !self.subscriptions().is_empty()
     }
 
     /// The subscriptions by filter. Where two owners of a split subscribed to one filter with
@@ -320,7 +333,12 @@ impl RegistryEntry {
     #[must_use]
     pub fn subscriptions(&self) -> BTreeMap<String, SubscriptionEntry> {
         let mut newest: BTreeMap<String, (Option<Claim>, SubscriptionEntry)> = BTreeMap::new();
-        for held in self.subscriptions.iter() {
+        let tombstones = Tombstones::of(self);
+        for held in self
+            .subscriptions
+            .iter()
+            .filter(|it| !is_tombstone(it.val) && !tombstones.hide(it.val, &it.rm_clock))
+        {
             let rank = (held.rm_clock.dots.keys().next_back().copied(), held.val.clone());
             match newest.get_mut(&held.val.filter) {
                 Some(best) if *best >= rank => {}
@@ -333,8 +351,9 @@ impl RegistryEntry {
         newest.into_iter().map(|(filter, (_, subscription))| (filter, subscription)).collect()
     }
 
-    fn add(&mut self, claim: Claim, subscription: SubscriptionEntry) {
-        let context = self.subscriptions.read_ctx().derive_add_ctx(claim);
+    fn add(&mut self, claim: Claim, subscription: SubscriptionEntry, at: UnixMillis) {
+        let mut context = self.subscriptions.read_ctx().derive_add_ctx(claim);
+        context.dot.counter = context.dot.counter.max(at.0.min(encoding::COUNTER_MAX / 2));
         let operation = self.subscriptions.add(subscription, context);
         self.subscriptions.apply(operation);
     }
@@ -586,7 +605,7 @@ mod tests {
     fn bounds_are_errors() {
         let mut entry = RegistryEntry::new(claim(1, 1), false);
         for number in 0..=ENTRY_SUBSCRIPTIONS_MAX {
-            entry.add(claim(1, 1), subscription(&number.to_string(), 0));
+            entry.add(claim(1, 1), subscription(&number.to_string(), 0), UnixMillis(0));
         }
         assert_eq!(entry.encode(), Err(EntryError::Subscriptions(ENTRY_SUBSCRIPTIONS_MAX + 1)));
         let mut entry = RegistryEntry::new(claim(1, 1), false);

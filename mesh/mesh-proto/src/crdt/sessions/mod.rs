@@ -29,7 +29,7 @@ mod abroad;
 mod backlog;
 mod begun;
 mod ended;
-mod entry;
+pub(crate) mod entry;
 mod first;
 mod homes;
 mod lag;

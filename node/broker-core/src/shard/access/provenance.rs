@@ -6,12 +6,16 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use verge_access::{Certificate, Client, Login, Policy};
+use verge_model::internal::writer::Writer;
 use verge_model::{MessageId, Now};
 use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, Op, Store};
 
-/// [`Facts`] in postcard's encoding. It is empty for a message from an earlier release.
+/// No [`Facts`] begin with this byte.
+const WRITER: u8 = 0xff;
+
+/// [`Facts`], and for a retained Will its writer, in postcard's encoding. It is empty for a message from an earlier release.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::shard) struct Provenance(Box<[u8]>);
 
@@ -45,6 +49,17 @@ impl Provenance {
 
     pub(in crate::shard) fn as_bytes(&self) -> &[u8] {
         &self.0
+    }
+
+    pub(in crate::shard) fn add_writer(&mut self, writer: Writer) {
+        let bytes = postcard::to_extend(&(WRITER, writer), self.as_bytes().to_vec());
+        *self = Self(bytes.expect("postcard encodes every field").into());
+    }
+
+    pub(in crate::shard) fn writer(&self) -> Option<Writer> {
+        let bytes = self.as_bytes();
+        let rest = postcard::take_from_bytes::<Facts<'_>>(bytes).map_or(bytes, |(_, rest)| rest);
+        postcard::from_bytes(rest.strip_prefix(&[WRITER])?).ok()
     }
 
     pub(super) fn is_banned(&self, client_id: &str, policy: &Policy, now: Now) -> bool {

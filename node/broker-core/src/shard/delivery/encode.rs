@@ -28,7 +28,7 @@ pub(in crate::shard) fn undue(
     now: Now,
 ) -> Option<Settled> {
     let settled = unsendable(conn, entry, shared.own_clock.now_for(&entry.message, now));
-    let too_old = settled.is_none() && shared.queues().is_too_old(entry, now.wall);
+    let too_old = settled.is_none() && shared.own_clock.is_too_old(shared.queues(), entry, now);
     if too_old { Some(Settled::Dropped(DropReason::TooOld)) } else { settled }
 }
 
@@ -109,7 +109,7 @@ pub(in crate::shard) fn first_publish(
             turn.marks.await_ack(&mut session.unmarked, session.no, inflight.entry.order, now);
         }
     }
-    let sent = send_inflight(session, conn, packet_id, shared, now);
+    let sent = send_inflight(session, conn, packet_id, turn, shared, now);
     tally.sent(qos);
     if let Some(inflight) = session.outbound.inflight(packet_id) {
         tally.note_sent((&session.client, qos), &inflight.entry.message, shared);
@@ -123,6 +123,7 @@ pub(in crate::shard) fn send_inflight(
     session: &mut Session,
     conn: &mut Conn,
     packet_id: PacketId,
+    turn: &mut Turn,
     shared: &NodeShared,
     now: Now,
 ) -> Option<StreamNo> {
@@ -131,8 +132,13 @@ pub(in crate::shard) fn send_inflight(
     let stream = conn.stream_of(session, entry.tag)?;
     let now = shared.own_clock.now_for(&entry.message, now);
     let parts = parts_of(&entry.message, entry, Some(packet_id), dup, now);
-    let Message { class, payload, .. } = &*entry.message;
-    write_publish(conn, stream, *class, &mut parts.to_publish(), Some(payload)).then_some(stream)
+    let Message { class, payload, retain, .. } = &*entry.message;
+    let is_written = write_publish(conn, stream, *class, &mut parts.to_publish(), Some(payload));
+    if *retain && session.moving.notes_last_values() {
+        session.note_last_value(packet_id, dup, shared, now, &mut turn.batch);
+        turn.when_durable(Effect::Arm(session.no));
+    }
+    is_written.then_some(stream)
 }
 
 /// Writes a PUBREL once more, on the control stream.

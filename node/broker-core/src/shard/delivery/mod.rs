@@ -286,8 +286,9 @@ impl Shard {
                     written += usize::from(sent.is_some());
                 }
                 Step::PublishAgain(packet_id) => {
-                    written +=
-                        usize::from(send_inflight(session, conn, packet_id, shared, now).is_some());
+                    written += usize::from(
+                        send_inflight(session, conn, packet_id, turn, shared, now).is_some(),
+                    );
                 }
                 Step::ReleaseAgain(packet_id) => {
                     written += usize::from(write_pubrel(conn, packet_id))
@@ -484,7 +485,9 @@ impl Shard {
         let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.session().is_some()) else {
             return;
         };
-        if let Some(stream) = send_inflight(session, conn, packet_id, &self.shared, now) {
+        if let Some(stream) =
+            send_inflight(session, conn, packet_id, &mut self.turn, &self.shared, now)
+        {
             self.tally.sent(QoS::ExactlyOnce);
             if let Some(inflight) = session.outbound.inflight(packet_id) {
                 let to = (&session.client, QoS::ExactlyOnce);

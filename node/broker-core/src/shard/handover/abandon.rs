@@ -1,7 +1,8 @@
 //! Gives up log segments on nodes that will not return.
 //!
 //! The session continues without the segment and loses what only that segment held. The shard
-//! counts segments, because the number of lost messages is unknown. With session replicas, it first
+//! counts segments, because the number of lost messages is unknown. With session replicas, or
+//! if the node is back with an empty disk, it first
 //! [asks other nodes](crate::shard::handover::recovery_request) for the data. If the node does
 //! return with its disk, it reminds the owner of the segment as any
 //! [source](crate::shard::handover::source) does, and the messages arrive late.
@@ -23,15 +24,22 @@ impl Shard {
 
     /// Goes on without an older segment; if it was to say what the session is, its registry replicas do.
     pub(super) fn forget_log(&mut self, no: SessionNo, log: Claim, now: Now) {
-        let Some(session) = self.sessions.get(&no) else { return };
-        if !session.moving.segments.contains_key(&log) {
+        let Some(session) = self.sessions.get_mut(&no).filter(|it| it.moving.pulls(log)) else {
             return;
+        };
+        // A node that has only restarted says the same of a segment that it handed over in full.
+        if self.shared.places.is_forgotten(log.node) || self.shared.custody.is_replaced(log.node) {
+            session.give_up_ids(log, &mut self.turn.batch);
+        }
+        if session.moving.claiming() == Some(log) && !self.shared.copies.are_made() {
+            self.serve_without_owner(no, true, now);
         }
         if self.search_before_end(no, log, now) {
             // Its node will say no more, so nothing is in doubt for it.
             return self.segment_heard(no, log, now);
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };
+
         if session.moving.claiming() == Some(log) {
             self.serve_without_owner(no, true, now);
         }
@@ -41,7 +49,7 @@ impl Shard {
             moves.forget_arrival();
         }
         self.shared.counters.handover_forgotten(1);
-        tracing::info!(log = %log, "dropped a log segment of a decommissioned node");
+        tracing::info!(log = %log, "dropped a log segment that its node does not have any more");
         self.segment_finished(no, log, false, now);
     }
 }

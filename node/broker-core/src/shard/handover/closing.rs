@@ -8,6 +8,7 @@ use verge_mqtt_proto::session::StreamTag;
 use super::machine::SealedEvent;
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
+use crate::shard::handover::last_values::{self, Check};
 
 /// How long after a session's routes went a delivery planned before may still be under way between
 /// the threads of this node.
@@ -35,6 +36,7 @@ impl Shard {
     /// Takes the routes of a sealed segment away; what is under way between the threads of this
     /// node may still arrive.
     pub(in crate::shard) fn begin_closing(&mut self, no: SessionNo, now: Now) {
+        last_values::check(self, no, Check::Last, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let filters: Vec<_> = session.subscriptions.keys().cloned().collect();
         let Some(sealed) = session.sealed_mut().filter(|sealed| sealed.has_routes()) else {

@@ -22,6 +22,29 @@ const LET_BE: Duration = Duration::from_secs(1);
 /// Logs of a session that left here lately: it has come back that often.
 const LEFT_OFTEN: usize = 2;
 
+/// After so many claims in quick succession, the lesser of two nodes lets the other win.
+const BIDS_MAX: u8 = 3;
+
+/// Two nodes that both have a connection of a client, one of them dead, would outbid each other for ever.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Bids {
+    count: u8,
+    last: Millis,
+}
+
+impl Bids {
+    pub(super) const NONE: Self = Self { count: 0, last: Millis(0) };
+
+    fn admit(&mut self, is_lesser: bool, now: Millis) -> bool {
+        let count = if now < self.last + 2 * LET_BE { self.count.saturating_add(1) } else { 1 };
+        let is_admitted = count <= BIDS_MAX || !is_lesser;
+        if is_admitted {
+            *self = Self { count, last: now };
+        }
+        is_admitted
+    }
+}
+
 impl Shard {
     /// Whether a session that this client wants left here a moment ago, and not for the first time. If so,
     /// gives until when its CONNECT waits.
@@ -67,8 +90,15 @@ impl Shard {
     /// A greater claim than ours is known. With a client here that is proof of life: we claim
     /// beyond it; without, the session is no longer ours to fight for.
     pub(in crate::shard) fn claim_again(&mut self, no: SessionNo, by: Claim, now: Now) {
-        let Some(session) = self.sessions.get(&no) else { return };
-        if by.node != self.config.node && (session.conn.is_some() || session.pending.is_some()) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        if by.node != self.config.node
+            && (session.conn.is_some() || session.pending.is_some())
+            && session
+                .moving
+                .change()
+                .bids
+                .admit(self.config.node < by.node && by.epoch >= session.claim.epoch, now.mono)
+        {
             self.claim_beyond(no, by, now);
         }
     }
@@ -101,19 +131,15 @@ impl Shard {
             unproven.refusal = None;
         }
         let claiming = moves.claiming().is_some();
-        let awaited = moves.claiming().filter(|log| *log < older && *log != told);
         moves.state.apply(MoveEvent::Reclaim(by));
-        moves.doubt.ids_from_before.extend(awaited.into_iter().chain(moves.doubt.ids_from));
         moves.segments.entry(by).or_insert_with(|| Segment::to_pull(claiming, now));
         moves.segments.entry(told).or_insert_with(|| Segment::to_pull(false, now));
-        if let Some(segment) = moves.segments.get_mut(&by).filter(|_| is_routed) {
+        for (_, segment) in
+            moves.segments.iter_mut().filter(|(it, _)| is_routed && [by, told].contains(it))
+        {
             segment.state.apply(SegmentEvent::Conflicts);
         }
-        // Its ids are exact only if none was released here unchecked.
-        let is_checked = moves.doubt.resume.take().is_some_and(|resume| resume.ticket.is_some());
-        if (is_checked || moves.doubt.ids_from.is_some()) && !claiming {
-            moves.doubt.ids_from = Some(by);
-        }
+        moves.doubt.resume = None;
         // Who was asked under the old claim is asked under the new one.
         for (claim, segment) in moves.segments.iter_mut().filter(|_| claiming) {
             segment.state.apply(SegmentEvent::awaiting(*claim == by));
@@ -223,5 +249,20 @@ impl Shard {
             session.will = None;
         }
         self.take_over_here(no, now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_lesser_node_stops_bidding_and_only_for_a_while() {
+        let admitted = |is_lesser| {
+            let mut bids = Bids::NONE;
+            [10, 20, 30, 40, 5_000].map(|at| bids.admit(is_lesser, Millis(at)))
+        };
+        assert_eq!(admitted(true), [true, true, true, false, true]);
+        assert_eq!(admitted(false), [true; 5]);
     }
 }

@@ -4,18 +4,16 @@
 //! | A QoS 2 message to the client | is in doubt until |
 //! |---|---|
 //! | pulled from a log segment | every segment of the same or a later epoch is imported |
-//! | that the segment's node had itself imported | every other segment is |
+//! | that the segment's node had itself imported, or got beside a rival | every other segment is |
 //! | queued before a local resume, or from another node | the registry says that no other node had the client |
 //! | the same, if one had | that node's segment is imported |
 //! | any other | never: it was routed after the client left all earlier owners |
 //!
-//! A repeated PUBLISH or a PUBREL with an unknown packet id is in doubt until the node that served the
-//! client last has listed the ids it received. Since such a PUBREL is not completed either, the client
-//! cannot reuse an id of that list, which therefore stays exact however late it comes.
+//! A repeated PUBLISH or a PUBREL without a [receipt](super::receipts) is in doubt until the receipts of
+//! all segments are merged. Since such a PUBREL is not completed either, the client cannot reuse an id
+//! of those receipts, which therefore stay exact however late they come.
 //!
 //! This file has the state and the rules; `doubt_wait` applies them.
-
-use std::collections::{BTreeMap, BTreeSet};
 
 use rustc_hash::FxHashMap;
 use verge_mesh_proto::handover::Cursor;
@@ -34,18 +32,15 @@ use crate::shard::handover::held_packets::HeldPackets;
 pub(crate) struct Doubt {
     /// Where QoS 2 messages came from while some segment was unheard. One entry for each at most.
     pub(super) origins: FxHashMap<MessageId, Origin>,
-    /// The segment whose header lists the packet ids that the client may repeat.
-    pub(super) ids_from: Option<Claim>,
-    /// The segments whose ids are awaited next, latest first, if that one has no list to give.
-    pub(super) ids_from_before: BTreeSet<Claim>,
-    /// Received ids that hold only if the node of `ids_from` did not let the client reuse them.
-    pub(super) unsure_ids: Vec<u16>,
     /// Set while the client may have been served by a node of which no segment is known.
     pub(super) resume: Option<Resume>,
     /// When the session was read after a restart, unless a rival was learnt of since. The client had
     /// left all other nodes by then, so they cannot have sent it what was accepted later.
     pub(super) restored_at: Option<Millis>,
     pub(super) held: HeldPackets,
+    /// The session's epoch when the first of them came. A later owner may have completed them with the
+    /// client, whose connection here is then dead.
+    pub(super) held_since: Option<Epoch>,
     /// How many packets were held when the last connection ended. Its client will repeat them.
     pub(super) unanswered: usize,
     /// Whether later QoS 2 messages wait behind those in doubt until the session's hold ends: the node
@@ -92,36 +87,14 @@ impl Doubt {
     pub(super) const fn none() -> Self {
         Self {
             origins: FxHashMap::with_hasher(rustc_hash::FxBuildHasher),
-            ids_from: None,
-            ids_from_before: BTreeSet::new(),
-            unsure_ids: Vec::new(),
             resume: None,
             restored_at: None,
             held: HeldPackets::new(),
+            held_since: None,
             unanswered: 0,
             is_brief: false,
             until: None,
         }
-    }
-
-    /// Whether a packet that names an unknown packet id has to wait.
-    pub(crate) fn awaits_ids(&self) -> bool {
-        self.ids_from.is_some() || self.resume.is_some()
-    }
-
-    /// Awaits the packet ids of `log`, unless those of as late a segment are awaited already. The other
-    /// one comes next: the node of the first may never have served the client.
-    pub(in crate::shard) fn await_ids(&mut self, log: Claim) {
-        let first = self.ids_from.filter(|it| it.epoch >= log.epoch).unwrap_or(log);
-        let both = self.ids_from.replace(first).into_iter().chain([log]);
-        self.ids_from_before.extend(both.filter(|it| *it != first));
-    }
-
-    /// The awaited segment has no list of packet ids: turns to the latest other that may have one.
-    pub(super) fn await_next_ids(&mut self, logs: &BTreeMap<Claim, Box<Segment>>) {
-        let has_given = |it: &Segment| it.state.has_given_ids() && it.received.is_none();
-        self.ids_from_before.retain(|log| !logs.get(log).is_some_and(|it| has_given(it)));
-        self.ids_from = self.ids_from_before.pop_last();
     }
 
     pub(super) fn keeps_order(&self) -> bool {
@@ -129,11 +102,21 @@ impl Doubt {
     }
 
     pub(super) fn is_none(&self) -> bool {
-        !self.awaits_ids() && self.held.is_empty() && self.until.is_none()
+        self.resume.is_none() && self.held.is_empty() && self.until.is_none()
     }
 }
 
 impl Moves {
+    /// The segments whose receipts are not merged, oldest first.
+    pub(super) fn lacking_ids(&self) -> impl DoubleEndedIterator<Item = Claim> {
+        self.segments.iter().filter(|(_, it)| !it.state.has_given_ids()).map(|(claim, _)| *claim)
+    }
+
+    /// Whether a packet that names an unknown packet id has to wait.
+    pub(super) fn awaits_ids(&self) -> bool {
+        self.doubt.resume.is_some() || self.lacking_ids().next().is_some()
+    }
+
     /// The segments whose nodes may have sent the client messages that this node does not know of.
     pub(super) fn unheard(&self) -> impl Iterator<Item = (Claim, &Segment)> {
         self.segments
@@ -188,7 +171,8 @@ impl Moves {
             let has_returned = log.node == here
                 || self.segments.keys().any(|it| it.node == log.node && *it != log);
             let is_late = self.segments.get(&log).is_some_and(|segment| segment.sealed_at < at);
-            let is_older = at.lane == LANE_IMPORTED || has_returned && is_late;
+            let had_rival = self.segments.get(&log).is_some_and(|it| it.had_rival);
+            let is_older = at.lane == LANE_IMPORTED || had_rival || has_returned && is_late;
             let from_epoch = if is_older { 0 } else { log.epoch };
             self.doubt.origins.insert(name, Origin::Segment { log, from_epoch });
         }
@@ -212,16 +196,5 @@ mod tests {
         let mut origins = [Origin::Segment { log, from_epoch: 2 }, Origin::Recent];
         origins.iter_mut().for_each(Origin::note_direct);
         assert!(matches!(origins, [Origin::Direct, Origin::Recent]));
-    }
-
-    #[test]
-    fn no_awaited_list_of_packet_ids_is_forgotten_for_another() {
-        let (mut doubt, mut awaited) = (Doubt::none(), Vec::new());
-        [4, 9, 6].into_iter().for_each(|epoch| doubt.await_ids(Claim { epoch, node: NodeKey(1) }));
-        while let Some(log) = doubt.ids_from {
-            awaited.push(log.epoch);
-            doubt.await_next_ids(&BTreeMap::new());
-        }
-        assert_eq!(awaited, [9, 6, 4]);
     }
 }

@@ -40,6 +40,9 @@ impl Session {
                 moving.doubts(entry, here) || follows && entry.qos == QoS::ExactlyOnce
             };
             if !outbound.set_next_aside(must_wait) {
+                if is_any && !moving.doubt.keeps_order() {
+                    moving.note_disorder();
+                }
                 return is_any;
             }
             is_any = true;
@@ -50,6 +53,7 @@ impl Session {
     pub(in crate::shard) fn doubt_all(&mut self, now: Now) {
         let (since, epoch) = (now.mono, self.claim.epoch);
         let resume = Resume { since, epoch, own_before: 0, ticket: None, keeps_order: false };
+        self.moving.note_disorder();
         let doubt = &mut self.moving.change().doubt;
         doubt.resume.get_or_insert(resume).own_before = u64::MAX;
         doubt.restored_at = None;
@@ -60,11 +64,6 @@ impl Session {
         let moves = self.moving.change();
         moves.doubt.is_brief = true;
         moves.hold_until = moves.hold_until.max(Some(until));
-    }
-
-    pub(in crate::shard) fn knows_id(&self, id: PacketId) -> bool {
-        self.inbound.iter().any(|known| known == id)
-            || self.streams.as_ref().is_some_and(|streams| streams.is_pending(id))
     }
 }
 
@@ -79,18 +78,20 @@ impl Shard {
         publish: &InboundPublish<'_>,
         now: Now,
     ) -> Option<bool> {
-        let session = self.sessions.get_mut(&no).filter(|it| it.moving.doubt.awaits_ids())?;
+        let session = self.sessions.get_mut(&no).filter(|it| it.moving.awaits_ids())?;
         let id = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce);
-        let is_unknown = publish.dup && id.is_some_and(|id| !session.knows_id(id));
+        let is_unknown = publish.dup && id.is_some_and(|id| !session.knows_id(id, Some(publish)));
+        let lacks_ids = session.moving.lacking_ids().next().is_some();
         let doubt = &mut session.moving.change().doubt;
         let follows = id.is_some() && doubt.keeps_order() && doubt.held.has_publish();
         let waits = is_unknown || follows || doubt.held.would_overwrite(publish);
         if !waits {
             return None;
         }
+        doubt.held_since.get_or_insert(session.claim.epoch);
         let is_held = doubt.held.push_publish(via, publish, now.mono);
         // Through a doubt of one round trip it stays unread. A long one must not block the client.
-        let is_read = is_held || !doubt.keeps_order() || doubt.ids_from.is_some();
+        let is_read = is_held || !doubt.keeps_order() || lacks_ids;
         if !is_read {
             self.hold(via.conn, no);
         } else if !is_held {
@@ -109,9 +110,11 @@ impl Shard {
         id: PacketId,
         now: Now,
     ) -> bool {
-        let is_in_doubt = |it: &&mut Session| it.moving.doubt.awaits_ids() && !it.knows_id(id);
+        let is_in_doubt = |it: &&mut Session| it.moving.awaits_ids() && !it.knows_id(id, None);
         let Some(session) = self.sessions.get_mut(&no).filter(is_in_doubt) else { return false };
-        session.moving.change().doubt.held.push_pubrel(via, id);
+        let doubt = &mut session.moving.change().doubt;
+        doubt.held_since.get_or_insert(session.claim.epoch);
+        doubt.held.push_pubrel(via, id);
         self.watch_doubt(no, now);
         true
     }
@@ -153,6 +156,7 @@ impl Shard {
     pub(in crate::shard) fn drop_held(&mut self, no: SessionNo) {
         if let Some(moves) = self.sessions.get_mut(&no).and_then(|it| it.moving.kept()) {
             let held = std::mem::replace(&mut moves.doubt.held, HeldPackets::new());
+            moves.doubt.held_since = None;
             moves.doubt.unanswered = moves.doubt.unanswered.max(held.len());
         }
     }
@@ -175,9 +179,7 @@ impl Shard {
     fn doubt_ends(&self, session: &Session) -> impl Iterator<Item = (Option<Claim>, Millis)> {
         let (moves, silences) = (&session.moving, &self.shared.silences);
         let logs = moves.segments.iter();
-        let logs = logs.filter(|(log, it)| {
-            !it.state.is_history_known() || moves.doubt.ids_from == Some(**log)
-        });
+        let logs = logs.filter(|(_, it)| !it.state.is_history_known() || !it.state.has_given_ids());
         let logs = logs.map(|(log, it)| (Some(*log), it.since, silences.since(log.node)));
         let cut_off = silences.latest().filter(|_| self.peers.is_empty());
         let resume = moves.doubt.resume.map(|resume| (None, resume.since, cut_off));
@@ -199,17 +201,12 @@ impl Shard {
                 Some(segment) => segment.state.apply(SegmentEvent::HistoryKnown),
                 None => moves.doubt.resume = None,
             }
-            if moves.doubt.ids_from.take_if(|from| Some(*from) == *log).is_some() {
-                moves.doubt.unsure_ids = Vec::new();
-            }
         }
+        over.iter().flatten().for_each(|log| session.give_up_ids(*log, &mut self.turn.batch));
         let (moves, here) = (&session.moving, self.config.node);
         let deliveries = session.outbound.aside().filter(|it| !moves.doubts(it, here)).count();
-        let packets = if moves.doubt.awaits_ids() {
-            0
-        } else {
-            moves.doubt.held.len().max(moves.doubt.unanswered)
-        };
+        let packets =
+            if moves.awaits_ids() { 0 } else { moves.doubt.held.len().max(moves.doubt.unanswered) };
         if let Some(log) = over.first().filter(|_| deliveries + packets > 0) {
             self.shared.doubt.note_released(deliveries + packets);
             self.journal.released(session, log.unwrap_or(session.claim), deliveries + packets, now);
@@ -228,7 +225,7 @@ impl Shard {
         if moves.unheard().next().is_none() {
             moves.doubt.origins = <_>::default();
         }
-        if !moves.doubt.awaits_ids() {
+        if !moves.awaits_ids() {
             moves.doubt.unanswered = 0;
         }
         if moves.doubt.until.take().is_none() {
@@ -236,8 +233,21 @@ impl Shard {
         }
         let is_unanswered = moves.doubt.unanswered > 0;
         let (packets, has_dropped) = std::mem::take(&mut moves.doubt.held).into_parts();
+        let latest = moves.claims().map(|it| it.epoch).max();
+        let is_contested =
+            moves.doubt.held_since.is_some_and(|since| Some(since) < latest) && !packets.is_empty();
+        if !moves.awaits_ids() {
+            moves.doubt.held_since = None;
+        }
         let conn = session.conn;
         session.outbound.return_aside();
+        if let Some(conn) = conn.filter(|_| is_contested) {
+            let words = "another node has had this session meanwhile; connect again";
+            if !self.config.terms.publishes_will_on_takeover() {
+                session.will = None;
+            }
+            return self.disconnect_saying(conn, ReasonCode::UnspecifiedError, words, now);
+        }
         for (via, packet) in packets {
             // One of them may have ended the connection, and a stream may have been reset.
             if self.session_of(via.conn) == Some(no) && self.has_stream(via) {

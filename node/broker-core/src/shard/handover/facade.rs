@@ -31,6 +31,11 @@ impl Moves {
         self.unproven.is_some() && self.state.registry() != Registry::Answered
     }
 
+    /// Since when only its client has said that there is such a session.
+    pub(in crate::shard) fn rests_on_token_since(&self) -> Option<Millis> {
+        Some(self.segments.get(&self.claiming().filter(|_| self.rests_on_token())?)?.since)
+    }
+
     /// Whether any older segment is still open.
     #[inline]
     pub(in crate::shard) fn is_importing(&self) -> bool {
@@ -86,6 +91,7 @@ impl Moves {
             self.completed_due(),
             self.reminder_due(),
             self.seen_due(),
+            self.last_values.due,
             silence,
         ]
         .into_iter()
@@ -119,6 +125,7 @@ impl Moving {
 
     /// The client has returned from the node of a greater claim.
     pub(in crate::shard) fn claim_back(&mut self, winner: Claim) {
+        self.change().bids = super::conflicts::Bids::NONE;
         self.change().state.apply(MoveEvent::Claim(winner));
     }
 
@@ -153,7 +160,7 @@ impl Moving {
     pub(in crate::shard) fn restart_imports(&mut self, now: Now) {
         for segment in self.kept().into_iter().flat_map(|moves| moves.segments.values_mut()) {
             segment.restart(now);
-            (segment.search, segment.received) = (None, None);
+            (segment.search, segment.heard) = (None, None);
         }
     }
 
@@ -190,7 +197,9 @@ impl Moving {
     pub(in crate::shard) fn expire_seen(&mut self, now: Millis) -> bool {
         let is_due = self.seen_due().is_some_and(|due| due <= now);
         if is_due {
-            self.change().seen.clear();
+            let moves = self.change();
+            moves.seen.clear();
+            moves.last_values.is_disordered &= moves.last_values.due.is_some();
         }
         is_due
     }

@@ -27,6 +27,7 @@ impl Shard {
         if let Some(moves) = session.moving.kept() {
             moves.doubt.is_brief = false;
             if moves.straight.let_go() || behind {
+                moves.last_values.is_disordered = true;
                 self.shared.counters.order_given_up(1);
             }
             (moves.hold_until, moves.pace) = (None, Pace::default());

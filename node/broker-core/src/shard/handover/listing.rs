@@ -1,7 +1,7 @@
 //! A session's older segments as its row and its sealed header list them.
 //!
 //! Those released formats have no field for the segments whose QoS 2 packet ids are awaited. They are
-//! named a second time, the one that is awaited now at the end, and earlier releases read both as one.
+//! named a second time, oldest first.
 
 use verge_model::{Claim, Millis, Mutation, Now};
 use verge_storage::record::{FragmentRecord, SessionRecord};
@@ -12,10 +12,7 @@ use super::state::Moving;
 
 impl Moving {
     pub(super) fn listed(&self) -> impl Iterator<Item = (&Claim, &Segment)> {
-        let now = self.doubt.ids_from.filter(|log| self.segments.contains_key(log));
-        let next =
-            self.doubt.ids_from_before.iter().filter(move |log| now.is_some_and(|it| it != **log));
-        let awaited = next.copied().chain(now).filter_map(|log| self.segments.get_key_value(&log));
+        let awaited = self.segments.iter().filter(|(_, it)| !it.is_observed());
         self.segments.iter().chain(awaited).map(|(log, segment)| (log, &**segment))
     }
 
@@ -33,10 +30,10 @@ impl Moving {
         for record in records {
             let (moves, mut segment) = (self.change(), Segment::to_pull(!record.headed, now));
             segment.import.begin(now.mono);
-            if moves.segments.insert(record.claim, segment).is_some() {
-                let earlier = moves.doubt.ids_from.replace(record.claim);
-                moves.doubt.ids_from_before.extend(earlier);
+            if record.headed && !moves.segments.contains_key(&record.claim) {
+                segment.state.apply(super::machine::SegmentEvent::IdsMerged);
             }
+            moves.segments.insert(record.claim, segment);
         }
     }
 
@@ -57,6 +54,7 @@ impl Moving {
         }
         moves.hold_until = Some(hold_until);
         moves.forget_arrival();
+        moves.last_values.is_disordered = true;
         moves.doubt.restored_at = Some(now.mono);
     }
 }

@@ -5,7 +5,7 @@
 //! | the target claims a greater epoch | `Claim` | `Claiming` | header `Awaited` |
 //! | with a token, it asks the registry meanwhile | `RegistryAsked` | registry `Asked` | |
 //! | the source seals its segment | `Sealed`, at the source | | |
-//! | the header arrives | `Decided` | | header `Merged` |
+//! | the header arrives | `Skip`, `IdsMerged` | | header `Skipped`, ids `Merged` |
 //! | it names an earlier owner that served the client | `Defer` | `Deferred` | that one's header `Awaited` |
 //! | it is durable | `SourceAnswered` | `Idle`; or registry `SourceFirst`, and again after `RegistryAnswered` | |
 //! | or the source is silent | `ServedWithoutSource`, `Skip` | `Idle` | header `Skipped` |
@@ -198,12 +198,16 @@ impl MoveState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Header {
     Awaited,
-    /// Another segment decides, or the client was served without it.
+    /// It has come, another segment decides, or the client was served without it.
     Skipped,
-    /// Its QoS 2 packet ids are among the session's.
+}
+
+/// Whether the segment's QoS 2 receipts are among the session's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Ids {
+    Lacking,
+    /// They came with its header or a later one, or are given up.
     Merged,
-    /// It was merged, and is needed once more: under a new epoch, or after a failed write.
-    AwaitedAgain,
 }
 
 /// What is known of the messages that the segment's node has sent the client.
@@ -235,6 +239,7 @@ pub(super) enum Routes {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SegmentState {
     header: Header,
+    ids: Ids,
     history: History,
     source: Source,
     routes: Routes,
@@ -246,9 +251,6 @@ pub(super) enum SegmentEvent {
     Await,
     /// The client does not.
     Skip,
-    /// The awaited header is taken in.
-    Decided,
-    /// The packet ids of a late header are taken in.
     IdsMerged,
     Conflicts,
     HistoryKnown,
@@ -266,35 +268,32 @@ impl SegmentEvent {
 impl SegmentState {
     pub(super) const NEW: Self = Self {
         header: Header::Skipped,
+        ids: Ids::Lacking,
         history: History::Unknown,
         source: Source::Reachable,
         routes: Routes::Open,
     };
 
     pub(super) fn apply(&mut self, event: SegmentEvent) {
-        use Header::{Awaited, AwaitedAgain, Merged, Skipped};
         use History::{Conflicting, Known, Unknown};
         use SegmentEvent::*;
-        match (event, self.header, self.history) {
-            (Await, Awaited | Skipped, _) => self.header = Awaited,
-            (Await, Merged | AwaitedAgain, _) => self.header = AwaitedAgain,
-            (Skip, Awaited | Skipped, _) => self.header = Skipped,
-            (Skip, Merged | AwaitedAgain, _) => self.header = Merged,
-            (Decided, ..) | (IdsMerged, Skipped | Merged, _) => self.header = Merged,
-            (IdsMerged, Awaited | AwaitedAgain, _) => self.header = AwaitedAgain,
-            (Conflicts, _, Unknown | Conflicting) => self.history = Conflicting,
-            (Conflicts, _, Known) | (HistoryKnown, ..) => self.history = Known,
+        match (event, self.history) {
+            (Await, _) => self.header = Header::Awaited,
+            (Skip, _) => self.header = Header::Skipped,
+            (IdsMerged, _) => self.ids = Ids::Merged,
+            (Conflicts, Unknown | Conflicting) => self.history = Conflicting,
+            (Conflicts, Known) | (HistoryKnown, _) => self.history = Known,
             (Asked(source), ..) => self.source = source,
             (Pulled(routes), ..) => self.routes = routes,
         }
     }
 
     pub(super) fn awaits_header(self) -> bool {
-        matches!(self.header, Header::Awaited | Header::AwaitedAgain)
+        self.header == Header::Awaited
     }
 
     pub(super) fn has_given_ids(self) -> bool {
-        matches!(self.header, Header::Merged | Header::AwaitedAgain)
+        self.ids == Ids::Merged
     }
 
     pub(super) fn is_history_known(self) -> bool {
@@ -454,8 +453,8 @@ mod tests {
 
     #[test]
     fn no_event_takes_back_merged_ids_or_a_known_history() {
-        use SegmentEvent::{Await, Conflicts, Decided, HistoryKnown, IdsMerged, Skip};
-        let events = [Await, Skip, Decided, IdsMerged, Conflicts, HistoryKnown];
+        use SegmentEvent::{Await, Conflicts, HistoryKnown, IdsMerged, Skip};
+        let events = [Await, Skip, IdsMerged, Conflicts, HistoryKnown];
         for sequence in 0..events.len().pow(4) {
             let mut state = SegmentState::NEW;
             for place in 0..4 {

@@ -163,7 +163,7 @@ impl Shard {
                 self.config.node,
             );
         }
-        let seen = session.moving.note_seen(name) && entry.stored.is_stored();
+        let seen = session.moving.note_imported(name, entry.qos) && entry.stored.is_stored();
         if seen && !Mutation::SeenNotStored.is_on() {
             self.turn.batch.put_seen(no.0, name, now.wall);
         }

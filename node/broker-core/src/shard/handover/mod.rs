@@ -31,8 +31,9 @@
 //! | `requests` | sends segment requests within the pull window |
 //! | `pull_window` | limits concurrent requests to one node |
 //! | `merge` | merges pulled entries into the session |
-//! | `late_retained` | repeats a retained value after an older one that was pulled late |
-//! | `qos2_ids` | transfers unreleased inbound QoS 2 packet ids |
+//! | `last_values` | repeats a retained value after an older one |
+//! | `header` | writes and reads a sealed segment's header |
+//! | `receipts`, `qos2_ids` | merge and store unreleased inbound QoS 2 packet ids |
 //! | `doubt` | decides which QoS 2 messages a silent node may have completed |
 //! | `doubt_wait` | makes those wait for its answer, within a limit |
 //! | `completed` | stores which of them a replicated session has completed |
@@ -59,11 +60,12 @@ pub(super) mod doubt;
 mod doubt_wait;
 pub(super) mod drain;
 mod facade;
+mod header;
 mod held_packets;
 pub mod history;
 mod hold_back;
 mod intent;
-mod late_retained;
+pub(super) mod last_values;
 mod listing;
 mod machine;
 mod merge;
@@ -72,7 +74,8 @@ pub(super) mod peer_events;
 mod places;
 pub(super) mod publish_barrier;
 pub(super) mod pull_window;
-mod qos2_ids;
+pub(super) mod qos2_ids;
+pub(super) mod receipts;
 pub(super) mod recovery_request;
 pub(super) mod reorder;
 mod requests;

@@ -38,6 +38,9 @@ const OFFERED_MAX: usize = 32;
 /// Most of this node's own sessions that wait. Replicas offer the others again.
 const OWN_MAX: usize = 65_536;
 
+/// How long peers keep this node's messages for the owner of a lost segment to fetch.
+const RECOVERY: Duration = Duration::from_secs(2);
+
 /// How long a node may take to claim: the longest look-up, and some commits and round trips.
 const CLAIM_WAIT: Duration = Duration::from_secs(4);
 
@@ -54,6 +57,8 @@ pub(in crate::shard) struct Offers {
     out: BTreeMap<SessionNo, Out>,
     /// Sessions of this node's earlier disk that wait for their turn to be claimed.
     own: BTreeMap<ClientKey, Offered>,
+    /// When another node was last told that a segment is lost.
+    pub(super) lost_at: Option<Millis>,
 }
 
 #[derive(Debug)]
@@ -158,7 +163,10 @@ pub(in crate::shard) fn claim_own_sessions(shard: &mut Shard, now: Now) {
         .lookups
         .values()
         .filter(|it| matches!(it, Lookup::Offered(it) if is_own(it.fragment)));
-    let count = shard.offers.own.len() + claimed.count() + sought.count();
+    let count = shard.offers.own.len()
+        + claimed.count()
+        + sought.count()
+        + usize::from(shard.offers.lost_at.is_some_and(|at| now.mono < at + RECOVERY));
     shard.turn.outputs.push_back(ShardAction::Hub(ToHub::UnclaimedSessions(count)));
 }
 

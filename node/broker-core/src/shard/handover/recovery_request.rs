@@ -213,7 +213,6 @@ impl Shard {
         }
         if decides {
             moves.state.apply(MoveEvent::Redirect(gathered));
-            moves.doubt.await_ids(silent);
             if let Some(segment) = moves.segments.get_mut(&silent) {
                 segment.state.apply(SegmentEvent::Skip);
             }
@@ -246,7 +245,9 @@ impl Shard {
         fragment: Claim,
         now: Now,
     ) -> bool {
-        if !self.shared.copies.are_made() {
+        // Messages that wait for a node with an empty disk would find no segment there.
+        let is_replaced = self.shared.custody.is_replaced(fragment.node);
+        if !self.shared.copies.are_made() && !is_replaced {
             return false;
         }
         let Some(session) = self.sessions.get_mut(&no) else { return false };
@@ -258,7 +259,8 @@ impl Shard {
             None if search.rounds >= ROUND_WITHOUT_BUDDY => false,
             None => {
                 search.ends = Some(now.mono + FORGOTTEN_WAIT);
-                (search.rounds, search.only) = (1, BTreeSet::new());
+                let round = if self.shared.copies.are_made() { 1 } else { ROUND_WITHOUT_BUDDY };
+                (search.rounds, search.only) = (round, BTreeSet::new());
                 self.ask_all(no, fragment);
                 self.arm(no);
                 true

@@ -13,15 +13,21 @@
 //! | has no such segment, or is silent | no owner | a new session |
 //! | has no such segment, or is silent | are silent | the CONNECT is refused |
 
+use std::time::Duration;
+
 use verge_mesh_proto::RegistryEntry;
 use verge_mesh_proto::handover::Refusal;
 use verge_model::{Claim, ClientKey, NodeKey, Now};
 
 use super::machine::{MoveEvent, Registry};
 use crate::shard::Shard;
+use crate::shard::api::Answered;
 use crate::shard::api::SessionNo;
-use crate::shard::session::Session;
+use crate::shard::session::connect::PendingConnect;
 use crate::shard::subscribe::nearby;
+
+/// For how long the client of a token is refused while a living registry replica does not answer.
+const REFUSED_MAX: Duration = Duration::from_secs(15);
 
 /// Of a claim that rests on a client's word alone.
 #[derive(Debug, Default)]
@@ -59,14 +65,32 @@ impl Shard {
         }
     }
 
-    /// A client resumes its session here, and names another node that has served it since. That node is
-    /// asked meanwhile, even if nobody else has heard of its claim.
+    /// A client is about to be served, and names a segment that its session knows nothing of. That one is
+    /// asked for meanwhile, even if nobody else has heard of its claim.
     pub(in crate::shard) fn follow_token(&mut self, no: SessionNo, named: Claim, now: Now) {
-        let is_later = |it: &Session| it.entry.is_some() && named.epoch >= it.claim.epoch;
-        if !self.is_peer(named.node) || !self.sessions.get(&no).is_some_and(is_later) {
+        let Some(session) = self.sessions.get(&no) else { return };
+        let (client, claim) = (session.client.clone(), session.claim);
+        // An entry forgets its oldest segments.
+        let is_news = |entry: &RegistryEntry| {
+            entry.is_open(named)
+                || !entry.fragments.contains_key(&named)
+                    && (entry.fragments.len() < verge_mesh_proto::ENTRY_DRAINED_KEPT
+                        || entry.logs().any(|it| it.epoch <= named.epoch))
+        };
+        let may_exist = match named.node == claim.node {
+            true => named < claim && self.sealed.of_client(&client, named).next().is_some(),
+            false => self.is_peer(named.node),
+        };
+        if !may_exist
+            || session.moving.pulls(named)
+            || !session.entry.as_ref().is_some_and(|it| is_news(it))
+        {
             return;
         }
-        self.claim_beyond(no, named, now);
+        match named.epoch >= claim.epoch {
+            true => self.claim_beyond(no, named, now),
+            false => self.learn_segment(&client, named, claim, now),
+        }
         if self.shared.silences.since(named.node).is_some()
             && let Some(session) = self.sessions.get_mut(&no)
         {
@@ -76,9 +100,35 @@ impl Shard {
         }
     }
 
-    /// Whether a node is linked, or was.
+    /// No registry replica that has answered knows the session of a token. Returns whether to ask again.
+    pub(in crate::shard) fn awaits_more_replicas(
+        &mut self,
+        no: SessionNo,
+        answered: Answered,
+        now: Now,
+    ) -> bool {
+        let Some(session) = self.sessions.get_mut(&no).filter(|_| answered != Answered::All) else {
+            return false;
+        };
+        let Some(since) = session.moving.rests_on_token_since() else { return false };
+        let due = since + self.config.handover_unreachable_wait;
+        let is_refused = answered == Answered::Some && now.mono < due + REFUSED_MAX;
+        match session.pending.as_deref_mut().filter(|_| due <= now.mono) {
+            Some(&mut PendingConnect { conn, .. }) if is_refused => {
+                self.refuse_unreachable(conn, now)
+            }
+            // The answer would be stale by any later deadline.
+            Some(pending) => pending.deadline = now.mono,
+            None => {}
+        }
+        is_refused || now.mono < due
+    }
+
+    /// Whether a node is linked, was, or is a member.
     fn is_peer(&self, node: NodeKey) -> bool {
-        self.peers.contains(&node) || self.shared.silences.since(node).is_some()
+        self.peers.contains(&node)
+            || self.shared.silences.since(node).is_some()
+            || self.shared.peers().contains(&node)
     }
 
     /// Whether neither the named node nor the registry replicas have confirmed a client's token yet.

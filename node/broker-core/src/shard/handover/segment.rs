@@ -4,10 +4,10 @@ use verge_mesh_proto::handover::{Cursor, Import, ImportConfig};
 use verge_model::{MessageId, Millis, Now};
 use verge_mqtt_proto::matches;
 
+use super::header::{Heard, Trailer};
 use super::machine::{SegmentEvent, SegmentState};
 use crate::router::parts::FilterParts;
 use crate::shard::handover::intent::Question;
-use crate::shard::handover::qos2_ids::Received;
 use crate::shard::handover::recovery_request::Search;
 
 /// An older segment of the session.
@@ -21,11 +21,16 @@ pub(super) struct Segment {
     /// Since when it is known here.
     pub(super) since: Millis,
     /// Of its header, if that came while another was to decide.
-    pub(super) received: Option<Box<Received>>,
+    pub(super) heard: Option<Heard>,
+    pub(super) trailer: Option<Trailer>,
     /// The search for it at others, if its node does not answer.
     pub(super) search: Option<Box<Search>>,
     /// Whether it is what another node had of such a segment.
     pub(super) is_recovered: bool,
+    /// Whether its header was that of a gathered segment, which may have the name of an earlier real one.
+    pub(super) is_replica: bool,
+    /// Whether its routes stood while an earlier owner, whom it had not heard, served the client.
+    pub(super) had_rival: bool,
     /// Where it ended when its header was said.
     pub(super) sealed_at: Cursor,
     /// What it is subscribed to, if that is known and there are other segments, which may be to more.
@@ -35,6 +40,11 @@ pub(super) struct Segment {
 }
 
 impl Segment {
+    /// Whether a receipt of this segment that the session lacks was released.
+    pub(super) fn is_observed(&self) -> bool {
+        self.state.has_given_ids() && !self.is_replica
+    }
+
     /// An older segment to be pulled; `decides`: its header says what the session is.
     pub(super) fn to_pull(decides: bool, now: Now) -> Box<Self> {
         let mut state = SegmentState::NEW;
@@ -44,9 +54,12 @@ impl Segment {
             state,
             question: None,
             since: now.mono,
-            received: None,
+            heard: None,
+            trailer: None,
             search: None,
             is_recovered: false,
+            is_replica: false,
+            had_rival: false,
             filters: None,
             sealed_at: Cursor::default(),
             storing: Vec::new(),

@@ -12,9 +12,7 @@ use std::time::Duration;
 
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::crdt::sessions::FragmentState;
-use verge_mesh_proto::handover::{
-    Body, Cursor, EntryState, HandoverFrame, Refusal, SealedHeader, TransferEntry,
-};
+use verge_mesh_proto::handover::{Body, Cursor, EntryState, HandoverFrame, Refusal, TransferEntry};
 use verge_model::{Claim, ClientKey, Mutation, NodeKey, Now};
 use verge_mqtt_proto::ReasonCode;
 use verge_mqtt_proto::session::{Entry, Hold, InflightState, OrderKey, Outbound};
@@ -23,10 +21,9 @@ use verge_storage::key::LANE_OWN;
 use super::machine::{MoveEvent, SealedEvent, SealedState};
 use crate::debts;
 use crate::ledger::Settled;
-use crate::record::{message_to_record, will_to_record};
+use crate::record::message_to_record;
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo, Side};
-use crate::shard::handover::qos2_ids::received_of;
 use crate::shard::offline::preload::Said;
 use crate::shard::registry::lookup::LogThatWaits;
 use crate::shard::session::{Ownership, Sealed, Session, cursor_of, order_of};
@@ -95,6 +92,17 @@ impl Shard {
             return self.seal(no, from, claim, now);
         }
         let Some(no) = self.sealed.get(&log) else {
+            // What it had is in these segments now, of which the claimant may not know.
+            let later =
+                self.sealed.of_client(client, fragment).filter_map(|no| self.sessions.get(&no));
+            let taker = self.pointers.get(client).filter(|to| *to > fragment);
+            for fragment in
+                Vec::from_iter(later.map(|it| it.claim).chain(taker).filter(|it| *it < claim))
+            {
+                let frame =
+                    HandoverFrame { client: client.clone(), fragment, claim, body: Body::Nudge };
+                self.send_handover(from, frame.encode());
+            }
             // A segment that another has taken over whole is over, though whoever asks has not heard so.
             let given = self.pointers.get(client).is_some_and(|to| to > fragment);
             let refusal = match self.pointer_beyond(client, fragment, claim) {
@@ -102,7 +110,12 @@ impl Shard {
                 None if given || self.went_on_here(client, fragment) || self.ended.has(client) => {
                     Refusal::Unknown
                 }
-                None => Refusal::Lost,
+                None => {
+                    if from != self.config.node {
+                        self.offers.lost_at = Some(now.mono);
+                    }
+                    Refusal::Lost
+                }
             };
             return self.refuse_handover(from, client, fragment, claim, refusal);
         };
@@ -260,8 +273,7 @@ impl Shard {
         }
         let earlier = sealed.earlier.filter(|it| it.node != claim.node);
         session.moving.change().reminder = Some((now.mono + REMINDER_FIRST, REMINDER_FIRST));
-        let header =
-            Body::Sealed(Box::new(header_of(session, self.shared.realms.has_older_nodes())));
+        let frame = super::header::encode(session, claim, &self.shared, now);
         self.turn.put_session(session);
         self.turn.change_owner();
         self.tell_trail(no, &client, from);
@@ -270,10 +282,6 @@ impl Shard {
             let frame =
                 HandoverFrame { client: client.clone(), fragment, claim, body: Body::Nudge };
             self.send_handover(from, frame.encode());
-        }
-        let mut frame = HandoverFrame { client, fragment, claim, body: header }.encode();
-        if self.shared.extensions.v2x.is_on() {
-            frame = self.shared.warnings().holders.lock().attach(no, &frame, now);
         }
         if Mutation::SealedBeforeCommit.is_on() {
             self.send_handover(from, frame);
@@ -306,6 +314,7 @@ impl Shard {
             session.expires_due = due.max(now.mono + REMINDER_LAST).into();
         }
         let (entries, more) = chunk_after(session, after);
+        session.note_handed_over(&entries, &mut self.turn.batch);
         let sent = entries.last().filter(|_| Mutation::EntriesForgottenWhenSent.is_on());
         let known = sent.map_or(after, |last| last.cursor);
         let mut taken = session.outbound.remove_upto(order_of(known));
@@ -538,26 +547,6 @@ impl Shard {
         let body = Body::Refused(refusal);
         let frame = HandoverFrame { client: client.clone(), fragment, claim, body }.encode();
         self.send_handover(to, frame);
-    }
-}
-
-/// Older nodes would lose the id of a Will that has its origin.
-fn header_of(session: &mut Session, has_older_nodes: bool) -> SealedHeader {
-    session.say_all();
-    let end = session.outbound.last_order().map(cursor_of).unwrap_or_default();
-    SealedHeader {
-        fragment: session.claim,
-        end,
-        entries: session.outbound.len() as u64,
-        received: if Mutation::ReceivedIdsStay.is_on() { Vec::new() } else { received_of(session) },
-        settled: if Mutation::DoneMarksStay.is_on() { Vec::new() } else { session.over() },
-        will: session
-            .will
-            .as_deref()
-            .map(|it| if has_older_nodes { will_to_record(it) } else { it.to_record() }),
-        session_expiry_secs: session.expiry_secs,
-        subscriptions: session.encoded_entry(),
-        open_fragments: session.moving.listed().map(|(log, _)| *log).collect(),
     }
 }
 

@@ -6,8 +6,12 @@ use std::time::Duration;
 
 use rustc_hash::{FxBuildHasher, FxHashSet};
 use verge_model::{Claim, MessageId, Millis, Mutation, Now};
+use verge_mqtt_proto::QoS;
 
+use super::conflicts::Bids;
+use super::last_values::LastValues;
 use super::machine::{MoveEvent, MoveState, Registry, SegmentEvent};
+use super::receipts::Receipts;
 use super::segment::Segment;
 use crate::shard::handover::completed::Completed;
 use crate::shard::handover::doubt::Doubt;
@@ -42,6 +46,10 @@ pub(crate) struct Moves {
     pub(super) seen: Seen,
     pub(super) doubt: Doubt,
     pub(super) completed: Completed,
+    pub(super) bids: Bids,
+    /// A session that stays has these too, for its next move.
+    pub(super) receipts: Receipts,
+    pub(super) last_values: LastValues,
     /// What came to this node while older segments are open.
     pub(super) straight: Straight,
     /// The question to the hub how far the session's routes are.
@@ -86,6 +94,13 @@ impl Moving {
     /// Remembers a message, if there is reason to; true if a row should stand for it.
     pub(crate) fn note_seen(&mut self, id: MessageId) -> bool {
         self.kept().is_some_and(|moves| moves.seen.note(id))
+    }
+
+    /// The same for a message of an older segment. A long QoS 1 backlog leaves room for those that come two ways.
+    pub(super) fn note_imported(&mut self, id: MessageId, qos: QoS) -> bool {
+        let has_room =
+            |moves: &Moves| moves.segments.len() > 1 || moves.seen.ids.len() < SEEN_MAX / 4;
+        (qos == QoS::ExactlyOnce || self.0.as_deref().is_some_and(has_room)) && self.note_seen(id)
     }
 
     /// Forgets a message that was handed over; true if a row stood for it.
@@ -133,6 +148,9 @@ impl Moves {
             seen: Seen { ids: FxHashSet::with_hasher(FxBuildHasher), until: None },
             doubt: Doubt::none(),
             completed: Completed::new(),
+            bids: Bids::NONE,
+            receipts: Receipts::new(),
+            last_values: LastValues::new(),
             routes_token: None,
             unproven: None,
             silence_check: None,
@@ -192,6 +210,7 @@ impl Moves {
         !self.state.is_unconfirmed()
             && !self.state.is_incomplete()
             && self.doubt.is_none()
+            && self.receipts.is_empty()
             && self.completed.poll_timeout().is_none()
             && self.is_nothing_but_doubt()
     }
@@ -201,6 +220,9 @@ impl Moves {
             state,
             doubt: _,
             completed: _,
+            bids: _,
+            receipts: _,
+            last_values,
             reminder,
             segments,
             storing,
@@ -214,7 +236,7 @@ impl Moves {
             silence_check: _,
         } = self;
         let arrived = segments.is_empty() && seen.ids.is_empty() && seen.until.is_none();
-        let arrived = arrived && straight.is_empty() && *storing == 0;
+        let arrived = arrived && straight.is_empty() && *storing == 0 && last_values.due.is_none();
         let due = reminder.is_some() || hold_until.is_some() || routes_token.is_some();
         state.is_decided() && arrived && !due
     }

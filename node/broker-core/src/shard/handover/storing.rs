@@ -4,14 +4,11 @@ use verge_mesh_proto::handover::{EntryState, TransferEntry};
 use verge_model::{Claim, Now};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::session::Stored;
-use verge_storage::key::LANE_OWN;
 
 use super::machine::SegmentEvent;
-use crate::debts;
 use crate::ledger::{DropReason, Opened, Settled};
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
-use crate::shard::handover::late_retained::{Late, restatements};
 use crate::shard::queue::size::{IN_MEMORY_MAX, Size};
 use crate::shard::turn::Effect;
 
@@ -27,7 +24,7 @@ impl Shard {
         self.note_entries(no, fragment, entries.len());
         let mut storing = Vec::with_capacity(entries.len());
         let mut promise = self.config.promise;
-        let mut late = Vec::new();
+
         for mut transfer in entries {
             self.shared.peer_clocks.translate(&mut transfer.message.expires_at, fragment.node, now);
             promise = self.shared.rules.custody_promise(&transfer.message.topic, promise);
@@ -38,11 +35,8 @@ impl Shard {
             // The source takes it off its books, whatever becomes of it here.
             let class = transfer.message.class;
             self.shared.ledger.open(Opened::Imported, class, 1);
-            let overtaken =
-                self.sessions.get(&no).and_then(|it| Late::of(&transfer, it, &self.shared));
             let settled = match self.take_entry(no, fragment, transfer, now) {
                 Ok(None) => {
-                    late.extend(overtaken);
                     storing.push(id);
                     continue;
                 }
@@ -67,11 +61,6 @@ impl Shard {
         }
         self.turn.promise(promise);
         self.turn.when_durable(Effect::EntriesStored { session: no, fragment });
-        self.shared.counters.retained_superseded(late.len());
-        for delivery in restatements(late, no, &self.shared, now) {
-            debts::put_delivery(&delivery, LANE_OWN, now, &mut self.turn.batch);
-            self.turn.when_durable(Effect::Replayed(delivery));
-        }
     }
 
     /// A batch with entries or a header is stored, or will not be.
@@ -124,7 +113,7 @@ impl Shard {
         }
         let Some(segment) = session.moving.segment_mut(fragment) else { return self.pump(no, now) };
         let actions = segment.import.entries_durable(now.mono);
-        self.note_grown(no);
+        self.note_backlog(no, now);
         self.act(no, fragment, actions, now);
         self.pump(no, now);
         self.arm(no);

@@ -37,7 +37,7 @@ const TOKEN_WAIT_MIN: Duration = Duration::from_millis(100);
 impl Shard {
     /// Notes whether the source is closing a log segment, and says whether its import may end.
     ///
-    /// It may not while the segment's QoS 2 packet ids can still be needed, here or at the next owner.
+    /// It may not while its header may yet have to say what the session is.
     pub(in crate::shard) fn may_close_import(
         &mut self,
         client: &ClientKey,
@@ -45,11 +45,7 @@ impl Shard {
         closing: bool,
     ) -> bool {
         let session = self.open_of(client).and_then(|no| self.sessions.get_mut(&no));
-        let is_unserved = session.as_ref().is_some_and(|it| {
-            // What was gathered has no packet ids, and its node gathers no more until it has ended.
-            let is_gathered = it.moving.stands_in_without_ids(fragment);
-            it.moving.claiming().is_some() || it.moving.doubt.ids_from.is_some() && !is_gathered
-        });
+        let is_unserved = session.as_ref().is_some_and(|it| it.moving.claiming().is_some());
         let Some(segment) = session.and_then(|it| it.moving.segment_mut(fragment)) else {
             return true;
         };
@@ -58,7 +54,7 @@ impl Shard {
         } else {
             Routes::Open
         }));
-        !(is_unserved && segment.received.is_some())
+        !(is_unserved && segment.heard.is_some())
     }
 
     /// A segment is not given for a claim.
@@ -117,7 +113,8 @@ impl Shard {
             return Refusal::Busy;
         }
         let Refusal::Superseded { by } = refusal else { return refusal };
-        let asked = |session: &Session| session.moving.segments.contains_key(&by);
+        // A claim of this epoch is a rival, for which the segment may be sealed.
+        let asked = |it: &Session| it.moving.pulls(by) && by.epoch < it.claim.epoch;
         if by.node == fragment.node && session.is_some_and(asked) {
             return Refusal::Unknown;
         }
@@ -196,13 +193,6 @@ impl Shard {
             segment.state.apply(SegmentEvent::Conflicts);
         }
         moves.segments.insert(fragment, segment);
-        // It may have served the client after the node whose packet ids are awaited.
-        let awaited = moves.claiming().max(moves.doubt.ids_from).map(|log| log.epoch);
-        let epoch = awaited.or(moves.doubt.resume.map(|resume| resume.epoch));
-        if epoch.is_some_and(|epoch| epoch <= fragment.epoch) {
-            let earlier = moves.doubt.ids_from.replace(fragment);
-            moves.doubt.ids_from_before.extend(earlier);
-        }
         self.recall(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.remember_from(now);
@@ -296,6 +286,7 @@ impl Shard {
             Source::Reachable
         }));
         if is_absent && !was_absent {
+            session.moving.note_disorder();
             self.shared.counters.order_given_up(1);
             self.watch_trail(no, now);
             self.watch_ahead(no, now);
@@ -320,6 +311,7 @@ impl Shard {
             session.moving.claiming().is_some() && session.subscriptions.keys().next().is_none();
         let Some(segment) = session.moving.segment_mut(fragment) else { return };
         segment.sealed_at = header.end;
+        let conflicts = segment.state.conflicts();
         if !decides {
             segment.state.apply(SegmentEvent::Skip);
         }
@@ -332,19 +324,21 @@ impl Shard {
         for older in &header.open_fragments {
             let known = *older == session.claim || session.moving.segments.contains_key(older);
             if !known {
-                session.moving.change().segments.insert(*older, Segment::to_pull(false, now));
+                let mut segment = Segment::to_pull(false, now);
+                if conflicts {
+                    segment.state.apply(SegmentEvent::Conflicts);
+                }
+                session.moving.change().segments.insert(*older, segment);
             }
         }
         session.moving.change().storing += 1;
-        // A client that was served before the header came has sent those PUBLISH again.
+        session.merge_receipts(header, &mut self.turn.batch);
         if session.moving.claiming().is_some() {
-            self.take_received(no, fragment, header);
-        } else if session.moving.doubt.ids_from.is_some() {
-            self.take_late_received(no, fragment, header);
+            session.note_header(header, &self.sealed);
         }
-        self.follow_received(no, now);
-        let Some(session) = self.sessions.get_mut(&no) else { return };
         self.turn.put_session(session);
+        let unrepeated = session.inbound.unrepeated();
+        self.await_repeats(no, unrepeated, now);
         self.take_settled(no, &header.settled);
         if came {
             self.note_arrival(no, now);
@@ -352,6 +346,7 @@ impl Shard {
         self.adopt_subscriptions(no, now);
         self.turn.promise(self.config.promise);
         self.turn.when_durable(Effect::HeaderStored { session: no, fragment });
+        self.review_doubt(no, now);
     }
 
     /// The header is stored: the client may be told, and the segment pulled.
@@ -452,9 +447,6 @@ impl Shard {
             self.store_claim(no);
         } else if decides {
             // The node that was thought to have the session has none.
-            if moves.state.is_deferred() && moves.doubt.ids_from.is_none() {
-                moves.doubt.await_next_ids(&moves.segments);
-            }
             let held = held || moves.state.is_deferred();
             self.source_answered(no, held, now);
             if !self.sessions.contains_key(&no) {
@@ -464,7 +456,6 @@ impl Shard {
         if held {
             self.shared.counters.handover_completed(1);
         }
-        self.follow_received(no, now);
         self.review_doubt(no, now);
         self.put_registry(no);
         // What waited for the segment does so no longer.

@@ -4,15 +4,14 @@
 use std::time::Duration;
 
 pub use verge_broker_types::options::Unreachable;
-use verge_model::{Claim, ClientKey, NodeKey, Now};
+use verge_model::{ClientKey, NodeKey, Now};
 use verge_mqtt_proto::ReasonCode;
 
 use super::machine::{MoveEvent, Registry, SegmentEvent};
 use crate::shard::Shard;
+use crate::shard::api::Answered;
 use crate::shard::api::{ConnId, SessionNo, ShardConfig};
-use crate::shard::session::Session;
 use crate::shard::subscribe::nearby;
-use crate::shared::NodeShared;
 
 /// The user property, and its value, by which CONNACK says that the session's last owner was not heard: what
 /// that holds comes late if at all, and QoS 2 messages that it may have completed wait for it.
@@ -82,12 +81,16 @@ impl Shard {
         self.disconnect_saying(conn, reason, "the nodes that know this session do not answer", now);
     }
 
-    /// A node that reaches no other home, or not every region, has begun a session for a client that may have one elsewhere.
-    pub(in crate::shard) fn note_begun_unasked(&mut self, client: &ClientKey) {
+    /// A node that has not heard all registry replicas has begun a session for a client that may have one elsewhere.
+    pub(in crate::shard) fn note_begun_unasked(&mut self, client: &ClientKey, answered: Answered) {
+        // Only these count, or every new client would while one replica is off.
+        let is_cut_off = answered == Answered::Nobody
+            || self.peers.is_empty()
+            || self.shared.silences.any(|node| self.shared.places.is_abroad(node));
         let session = self.open_of(client).and_then(|no| self.sessions.get_mut(&no));
         if let Some(session) = session.filter(|it| it.conn.is_some() && it.is_durable()) {
             session.moving.change().state.apply(MoveEvent::ServedWithoutRegistry);
-            self.shared.counters.handover_unreachable(1);
+            self.shared.counters.handover_unreachable(is_cut_off.into());
         }
     }
 
@@ -102,7 +105,8 @@ impl Shard {
             entry.may_be_stale = true;
         }
         let moves = session.moving.change();
-        let (claiming, was_deferred) = (moves.claiming(), moves.state.is_deferred());
+        let claiming = moves.claiming();
+        moves.last_values.is_disordered = true;
         moves.state.apply(MoveEvent::ServedWithoutSource);
         let is_known = moves.unproven.take().is_none_or(|unproven| unproven.instead.is_some());
         let is_known = is_known && !moves.state.has_ended();
@@ -110,22 +114,15 @@ impl Shard {
             .filter(|log| moves.segments.get(log).is_some_and(|it| it.state.awaits_header()));
         if let Some(log) = silent {
             moves.segments.entry(log).and_modify(|segment| segment.state.apply(SegmentEvent::Skip));
-            // A copy that has not come stands for a node whose ids are awaited already.
-            moves.doubt.await_ids(log);
             self.journal.unreachable(session, log);
         }
-        if silent
-            .is_some_and(|log| may_have_released(session, log, was_deferred, &self.shared, now))
-        {
-            session.set_received_aside(&mut self.turn.batch);
+        if !present {
+            session.give_up_all_ids(&mut self.turn.batch);
         }
         let has_come = silent.is_some() && session.subscriptions.keys().next().is_none();
         if present && is_known && has_come {
             // What was routed before now is the silent node's to send, or to hand over.
             self.note_arrival(no, now);
-        } else if !(present && is_known) {
-            // Its client forgets what it had in flight.
-            session.moving.change().doubt.ids_from = None;
         }
         if present && is_known {
             nearby::note_gap(no, &self.shared, &mut self.timers, now);
@@ -139,25 +136,4 @@ impl Shard {
 
 pub(super) fn prefers_waiting(config: &ShardConfig) -> bool {
     config.handover_unreachable_wait > WAIT_DEFAULT || config.terms.unreachable != Unreachable::Wait
-}
-
-/// Whether the node of `log` may have let the client reuse packet ids that the session received here.
-///
-/// An owner that follows this one holds a PUBREL until it has heard from here, for `handover.doubt_max`.
-/// Version 0.1.0, which tells no clock either, does not.
-fn may_have_released(
-    session: &Session,
-    log: Claim,
-    was_deferred: bool,
-    shared: &NodeShared,
-    now: Now,
-) -> bool {
-    let logs = session.entry.iter().flat_map(|entry| entry.fragments.keys());
-    let left = logs.filter(|it| it.node == shared.node && **it < session.claim).max();
-    let away = session.disconnected_at.at().map(|since| now.wall.since(since));
-    // Ids from an owner that never served the client are as it got them.
-    let Some(left) = left else { return !was_deferred };
-    left.epoch >= log.epoch
-        || away.is_none_or(|away| away >= shared.doubt.limit)
-        || shared.clock_offset(log.node).is_none()
 }

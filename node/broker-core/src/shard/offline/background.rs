@@ -88,8 +88,10 @@ impl Shard {
         (incarnation, leaps): (Incarnation, u32),
     ) -> UnixMillis {
         // An earlier incarnation wrote before every leap of this one.
-        let before = if incarnation == self.shared.incarnation { leaps as usize } else { 0 };
-        self.wall_clock.adjust(since, before)
+        match incarnation == self.shared.incarnation {
+            true => self.wall_clock.adjust(since, leaps as usize),
+            false => self.wall_clock.adjust(self.shared.own_clock.correct(since), 0),
+        }
     }
 
     /// Reads a page of each scan. Returns how soon there is more to do.

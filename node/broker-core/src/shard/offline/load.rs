@@ -30,6 +30,8 @@ use crate::parked::Counted;
 use crate::record::{queue_bytes_of, subscription_from_record};
 use crate::shard::Shard;
 use crate::shard::api::{SessionNo, ShardIndex};
+use crate::shard::handover::qos2_ids::read_receipts;
+use crate::shard::handover::receipts::Receipt;
 use crate::shard::handover::reorder::is_in_line;
 use crate::shard::handover::target::SEEN_BEYOND_LINGER;
 use crate::shard::offline::preload::Ahead;
@@ -58,6 +60,7 @@ pub struct RestoredSession {
     /// Rows of debts that cannot be paid.
     unreadable: Vec<QueueKey>,
     received: Vec<u16>,
+    receipts: Vec<Receipt>,
     received_on_streams: Vec<u16>,
     seen: Vec<MessageId>,
     /// Those of them that the client has had for good.
@@ -96,6 +99,7 @@ pub(in crate::shard) fn read<S: Store + ?Sized>(
         sent: Vec::new(),
         unreadable: Vec::new(),
         received: Vec::new(),
+        receipts: Vec::new(),
         received_on_streams: Vec::new(),
         seen: Vec::new(),
         over: BTreeSet::new(),
@@ -103,6 +107,7 @@ pub(in crate::shard) fn read<S: Store + ?Sized>(
     (session.subscriptions, session.on_streams) = read_subscriptions(store, no, bad)?;
     for row in store.received_of(no) {
         let Some((key, _)) = readable(row, bad)? else { continue };
+        session.receipts.extend(read_receipts(store, &key)?);
         match key.on_stream {
             false => session.received.push(key.packet_id),
             true => session.received_on_streams.push(key.packet_id),
@@ -438,6 +443,7 @@ impl Shard {
         }
         session.inbound = received.into_iter().filter_map(PacketId::new).collect();
         session.restore_received(received_on_streams.into_iter().filter_map(PacketId::new));
+        session.moving.restore_receipts(restored.receipts);
         session.moving.restore_segments(&record.open_fragments, now);
         if session.moving.is_importing() && !sealed {
             session.moving.resume_import(&record, now.mono + self.config.handover_hold, now);
@@ -485,6 +491,7 @@ impl Shard {
         let moves = moves || session.moving.remembers();
         if self.config.mesh && record.confirmed_in != self.shared.incarnation {
             session.moving.note_restart();
+            session.restore_last_values(self.shared.store(), now);
         }
         self.take_times(&mut session, &record, now);
         match record.state {

@@ -48,11 +48,7 @@ impl Shard {
             self.turn.put_session(session);
         }
         let batch = &mut self.turn.batch;
-        batch.delete_received_of(no.0);
-        session.inbound.iter().for_each(|id| batch.put_received(no.0, id.get()));
-        for id in session.received_on_streams() {
-            batch.put_received_on_stream(no.0, id.get());
-        }
+        session.put_all_received(batch);
         session.put_all_seen(now.wall, batch);
         for (entry, sent) in session.outbound.after(OrderKey::default()) {
             // What several are owed was stored with them, or was not handed out.

@@ -166,7 +166,7 @@ impl Delayed {
             message,
             expiry_secs: record.message_expiry_secs,
             due_at: key.due_at,
-            due: now.mono + key.due_at.since(now.wall),
+            due: now.mono + shared.own_clock.adjust(key.due_at).since(now.wall),
             stored: true,
         };
         self.insert(delayed, timers);

@@ -257,6 +257,20 @@ impl Shard {
         let rules = topic.rules;
         let Some(mut message) = self.message_of(no, publish, &topic, now) else { return };
         let position = reading.as_ref().and_then(|reading| reading.apply_to(&mut message));
+        if message.retain
+            && self.config.mesh
+            && let Some((session, conn)) = self.sessions.get(&no).zip(self.conns.get(&via.conn))
+        {
+            let writer = self.shared.writer_for(
+                name,
+                &message.publisher,
+                session.claim.epoch,
+                conn.connected_at,
+                now,
+            );
+            message.properties.set_writer(writer);
+            self.shared.retained.order_own(&mut message);
+        }
         let message = Arc::new(message);
         let from = Some((via.conn, publish.dup));
         if has_rules && self.is_work_queue_full(&message, via.conn) {
@@ -535,10 +549,16 @@ impl Shard {
         else {
             return true;
         };
+        let has_receipts = session.entry.is_some() && via.stream.is_control();
+        if has_receipts && publish.dup {
+            session.drop_stale_receipts(packet_id, publish);
+        }
         let is_repeated =
             matches!(session.received(via.stream, packet_id, publish.dup), Receipt::Again);
         if is_repeated {
             self.acknowledge_in_order(via, AckKind::Pubrec, packet_id, ReasonCode::Success);
+        } else if has_receipts {
+            session.note_receipt(packet_id, publish);
         }
         is_repeated
     }

@@ -28,7 +28,7 @@ impl Shard {
             return;
         };
         let promise = self.shared.rules.for_topic(topic.as_str()).promise;
-        let draft = Draft {
+        let mut draft = Draft {
             id: will.id.filter(|_| delay.is_none()),
             publisher,
             topic,
@@ -39,6 +39,7 @@ impl Shard {
             properties: will.properties.clone().into(),
         };
         let Some(delay) = delay else {
+            will.origin.writer().into_iter().for_each(|it| draft.properties.set_writer(it));
             let (plan, republished) = self.plan_due(Origin::Will, draft, &will.origin, now);
             if plan.stored {
                 self.turn.promise(promise.unwrap_or_default());

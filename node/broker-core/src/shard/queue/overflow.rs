@@ -76,9 +76,9 @@ fn is_near_bound(queue: &Outbound, config: &ShardConfig) -> bool {
     queue.bytes() < config.queue_bytes_max.saturating_add(UNDER_WAY_BYTES)
 }
 
-/// Whether an entry can wait in the store alone. Rows do not name QUIC data streams.
+/// Whether an entry can wait in the store alone.
 fn can_be_stored(entry: &Entry, shared: &NodeShared) -> bool {
-    entry.tag.is_control() && (entry.stored.is_stored() || !shared.storage.is_refusing())
+    entry.stored.is_stored() || !shared.storage.is_refusing()
 }
 
 impl Shard {
@@ -216,7 +216,7 @@ impl Shard {
         let queues = self.shared.queues();
         let is_dead = |entry: &Entry| {
             self.shared.own_clock.is_expired(&entry.message, now)
-                || queues.is_too_old(entry, now.wall)
+                || self.shared.own_clock.is_too_old(queues, entry, now)
         };
         let dead = session.outbound.take_dead(is_dead);
         for entry in &dead {
@@ -273,11 +273,22 @@ impl Shard {
         }
     }
 
+    /// Only progress takes a queue beyond its bound, so a session that arrives with such a queue was making some.
+    pub(in crate::shard) fn note_backlog(&mut self, no: SessionNo, now: Now) {
+        self.note_grown(no);
+        if self.queue_size(no).exceeds(self.config.queue_bound()) {
+            self.holds.full.entry(no).or_default().progress_until = now.mono + STUCK;
+        }
+    }
+
     /// A session is owed less than before, ended, or is not in memory any more.
     pub(in crate::shard) fn note_room(&mut self, no: SessionNo) {
         let (size, bound) = (self.queue_size(no), self.config.queue_bound());
         if !size.reaches_half_of(bound) && self.holds.half_full.remove(&no) {
             self.shared.router.pressure().half_full.fetch_sub(1, Ordering::Relaxed);
+        }
+        if size.reaches(bound) {
+            self.holds.full.entry(no).or_default();
         }
         let Some(full) = self.holds.full.get_mut(&no) else { return };
         if let Some(session) = self.sessions.get(&no) {

@@ -34,6 +34,8 @@ pub(in crate::shard) enum Lookup {
     Again(Box<PendingConnect>),
     /// One does, and the owner that this node knows is being asked already.
     Confirm(ClientKey),
+    /// Only its token speaks of a session, and some homes were out of reach: they are asked again.
+    ConfirmAgain(ClientKey),
     /// A client started clean here; an older session elsewhere must hear of it.
     Clean(ClientKey),
     /// A client has resumed its session here, and is served meanwhile.
@@ -93,6 +95,7 @@ impl Shard {
         match self.lookups.get(self.seeking.get(client)?)? {
             Lookup::Resume(pending) | Lookup::Again(pending) => Some(pending.conn),
             Lookup::Confirm(_)
+            | Lookup::ConfirmAgain(_)
             | Lookup::Clean(_)
             | Lookup::Verify(_)
             | Lookup::VerifyAgain(_)
@@ -158,11 +161,17 @@ impl Shard {
         }
         match lookup {
             Lookup::Clean(client) => self.claim_clean(&client, ticket, entry, answered, now),
-            Lookup::Confirm(client) => {
+            Lookup::Confirm(client) | Lookup::ConfirmAgain(client) => {
                 if let Some(no) = self.open_of(&client) {
                     let entry = entry.or_else(|| self.entry_of_sealed(&client));
+                    if entry.is_none() && self.awaits_more_replicas(no, answered, now) {
+                        let again = self.number();
+                        self.put_lookup(again, Lookup::ConfirmAgain(client));
+                        return self.timers.set(now.mono + LOOKUP_AGAIN, Timer::Lookup(again));
+                    }
                     self.registry_answered(no, entry, now);
                     self.count_silence(&client, now);
+                    self.arm(no);
                 }
             }
             Lookup::Verify(client) | Lookup::VerifyAgain(client) => {
@@ -214,12 +223,8 @@ impl Shard {
                 }
                 let (client, is_unknown) = (pending.client.clone(), entry.is_none());
                 self.resume_from(*pending, entry, now);
-                let is_cut_off = || {
-                    self.peers.is_empty()
-                        || self.shared.silences.any(|node| self.shared.places.is_abroad(node))
-                };
-                if !is_living && (answered == Answered::Nobody || !complete && is_cut_off()) {
-                    self.note_begun_unasked(&client);
+                if !is_living && !complete {
+                    self.note_begun_unasked(&client, answered);
                 }
                 if !is_unknown {
                     self.count_silence(&client, now);
@@ -302,6 +307,11 @@ impl Shard {
                 self.take_lookup(ticket);
                 self.ask_about_resume(client, Some(ticket), now);
             }
+            Some(Lookup::ConfirmAgain(client)) => {
+                let (client, again) = (client.clone(), self.number());
+                self.take_lookup(ticket);
+                self.ask_registry(again, Lookup::Confirm(client), now);
+            }
             // Whoever has the log says so again.
             Some(Lookup::Waits(_)) => drop(self.take_lookup(ticket)),
             Some(Lookup::Resume(pending)) if self.open_of(&pending.client).is_none() => {
@@ -344,6 +354,7 @@ impl Shard {
             Lookup::Again(_) => Some(*ticket),
             Lookup::Resume(_)
             | Lookup::Confirm(_)
+            | Lookup::ConfirmAgain(_)
             | Lookup::Clean(_)
             | Lookup::Verify(_)
             | Lookup::VerifyAgain(_)
@@ -416,6 +427,7 @@ impl Lookup {
             Self::Resume(pending) | Self::Again(pending) => &pending.client,
             Self::Clean(client)
             | Self::Confirm(client)
+            | Self::ConfirmAgain(client)
             | Self::Expiry(client, _)
             | Self::Verify(client)
             | Self::VerifyAgain(client) => client,
@@ -429,7 +441,7 @@ impl Lookup {
     fn waiting(&self) -> Option<&ClientKey> {
         match self {
             Self::Resume(pending) | Self::Again(pending) => Some(&pending.client),
-            Self::Confirm(client) => Some(client),
+            Self::Confirm(client) | Self::ConfirmAgain(client) => Some(client),
             // One more place is taken, and its client may come any moment.
             Self::Offered(offered) => Some(&offered.client),
             // Served already; its answer is for an older session elsewhere.

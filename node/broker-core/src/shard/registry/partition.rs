@@ -11,6 +11,7 @@ use rustc_hash::FxHashSet;
 use verge_model::{Mutation, NodeKey, Now};
 use verge_mqtt_proto::TopicFilter;
 
+use super::update::Change;
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
 
@@ -70,12 +71,33 @@ impl Shard {
         self.store_claim(no);
     }
 
-    /// A SUBSCRIBE that changes nothing is recorded all the same, if some node cannot be heard or was not.
-    pub(in crate::shard) fn subscribe_apart(&mut self, no: SessionNo, filter: &TopicFilter) {
+    /// A change that has no effect here is recorded all the same, if some node cannot be heard or was not.
+    pub(in crate::shard) fn record_change(
+        &mut self,
+        no: SessionNo,
+        filter: &TopicFilter,
+        change: Change,
+        now: Now,
+    ) {
         let is_apart = self.is_apart();
-        let entry = self.sessions.get_mut(&no).and_then(|session| session.entry.as_mut());
-        if let Some(entry) = entry.filter(|entry| is_apart || entry.may_be_stale) {
-            entry.note_anew(filter.clone());
+        if let Some(session) = self.sessions.get_mut(&no)
+            && let Some(entry) = &mut session.entry
+        {
+            let is_silent = || {
+                self.shared.silences.latest().is_some() && !Mutation::ResumedUnderOldClaim.is_on()
+            };
+            // A node that has stalled reads late what a client sent before its next connection.
+            let since = session
+                .conn
+                .and_then(|it| self.conns.get(&it))
+                .map_or(now.wall, |it| it.connected_at);
+            let at = self.shared.peer_clocks.common(since).unwrap_or(since);
+            entry.note_change(
+                filter,
+                change,
+                is_apart || session.moving.may_doubt() || is_silent(),
+                at,
+            );
         }
     }
 }

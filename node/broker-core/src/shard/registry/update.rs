@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::handover::SealedHeader;
+use verge_mesh_proto::internal::Unsubscribed;
+use verge_model::UnixMillis;
 use verge_model::{Claim, ClientKey, Millis, Now};
 use verge_mqtt_proto::TopicFilter;
 use verge_storage::record::SessionRecord;
@@ -44,10 +46,20 @@ pub(crate) struct Replica {
     unsaid: BTreeSet<TopicFilter>,
     /// Those of them that are to be recorded even if they do not.
     anew: BTreeSet<TopicFilter>,
+    /// Those of them that get a tombstone.
+    ended: BTreeMap<String, Unsubscribed>,
+    /// When the connection began that last changed one, by the median clock.
+    changed_at: UnixMillis,
     /// Whether the session was served without its last owner, who may have given up what the entry still has.
     pub(in crate::shard) may_be_stale: bool,
     /// When the homes are told of them at the latest.
     due: Option<Millis>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(in crate::shard) enum Change {
+    Subscribed,
+    Unsubscribed(Unsubscribed),
 }
 
 impl Replica {
@@ -57,6 +69,8 @@ impl Replica {
             entry,
             unsaid: BTreeSet::new(),
             anew: BTreeSet::new(),
+            ended: BTreeMap::new(),
+            changed_at: UnixMillis(0),
             may_be_stale: false,
             due: None,
         })
@@ -72,10 +86,22 @@ impl Replica {
         self.unsaid.insert(filter);
     }
 
-    /// Notes that it was made again.
-    pub(crate) fn note_anew(&mut self, filter: TopicFilter) {
-        self.anew.insert(filter.clone());
-        self.note(filter);
+    /// Notes a SUBSCRIBE or UNSUBSCRIBE. `is_apart`: other owners may have done what the entry lacks.
+    pub(super) fn note_change(
+        &mut self,
+        filter: &TopicFilter,
+        change: Change,
+        is_apart: bool,
+        at: UnixMillis,
+    ) {
+        self.changed_at = at;
+        self.ended.remove(filter.as_str());
+        self.note(filter.clone());
+        match (change, is_apart || self.may_be_stale) {
+            (Change::Subscribed, true) => _ = self.anew.insert(filter.clone()),
+            (Change::Subscribed | Change::Unsubscribed(Unsubscribed::Known), false) => {}
+            (Change::Unsubscribed(found), _) => _ = self.ended.insert(filter.to_string(), found),
+        }
     }
 
     /// Whether the homes were told of all, and the header holds it.
@@ -124,7 +150,11 @@ impl Session {
             if !gone.is_empty() {
                 replica.entry.change(self.claim, gone);
             }
-            replica.entry.change(self.claim, changes);
+            // Another stream may still have the filter.
+            let mut ended = std::mem::take(&mut replica.ended);
+            ended.retain(|filter, _| changes.get(filter).is_some_and(Option::is_none));
+            replica.entry.change_at(self.claim, changes, replica.changed_at);
+            replica.entry.bury(self.claim, ended, replica.changed_at);
         }
     }
 

@@ -314,6 +314,7 @@ impl Shard {
         let has_ended = session.moving.accept_client();
         if !session_present {
             // The client forgets what it had; so do we, but for what comes with open fragments.
+
             session.doubt_entry();
             let filters: Vec<_> = session.subscriptions.keys().cloned().collect();
             session.subscriptions.clear();
@@ -327,6 +328,8 @@ impl Shard {
                 self.turn.batch.delete_subscription(no.0, filter.as_str());
                 self.unroute(no, StreamTag::CONTROL, &filter);
             }
+        } else if let Some(named) = pending.token {
+            self.follow_token(no, named, now);
         }
         self.attach(no, *pending, session_present, now);
     }
@@ -416,7 +419,9 @@ impl Shard {
     /// Ends an earlier CONNECT of the same client that still waits for the homes.
     fn give_up_earlier(&mut self, client: &ClientKey, now: Now) {
         let ticket = self.seeking.get(client).copied();
-        if ticket.is_some_and(|ticket| matches!(self.lookups[&ticket], Lookup::Confirm(_))) {
+        if ticket.is_some_and(|ticket| {
+            matches!(self.lookups[&ticket], Lookup::Confirm(_) | Lookup::ConfirmAgain(_))
+        }) {
             // There is a session already, with the connection that waits.
             return;
         }

@@ -11,6 +11,7 @@ use crate::debts;
 use crate::ledger::Settled;
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::connection::Phase;
+use crate::shard::handover::last_values::{self, Check};
 use crate::shard::queue::cleanup::Cleanup;
 use crate::shard::session::records::Stored;
 use crate::shard::session::{Ownership, Session};
@@ -199,6 +200,7 @@ impl Shard {
             self.shared.settle(settled, &session.client, &entry.message);
             debts::delete(no, &entry, &mut self.turn.batch);
         }
+        session.forget_last_values(&mut self.turn.batch);
         session.delete(&mut self.turn.batch);
         self.will_over(no, session.client.clone());
         if session.stored.header {
@@ -259,6 +261,7 @@ impl Shard {
         if self.sessions.get(&no).is_some_and(|session| !session.is_sealed()) {
             self.claim_timeout(no, now);
         }
+        last_values::check(self, no, Check::Timer, now);
         self.seal_timeout(no, now);
         let put = self.sessions.get(&no).and_then(|session| session.entry.as_ref()?.due());
         if due(put) {

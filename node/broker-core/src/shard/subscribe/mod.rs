@@ -18,6 +18,7 @@ pub(super) mod nearby;
 pub(super) mod retained;
 
 use bytes::BytesMut;
+use verge_mesh_proto::internal::Unsubscribed;
 use verge_model::{Mutation, Now};
 use verge_mqtt_proto::packet::ack::ResponseProperties;
 use verge_mqtt_proto::packet::suback::ReasonCodes;
@@ -37,6 +38,7 @@ use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
 use crate::shard::connection::reason_strings;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::connection::streams::unsubscribed;
+use crate::shard::registry::update::Change;
 use crate::shard::session::Session;
 use crate::shard::turn::Effect;
 use crate::shard::workers::membership;
@@ -267,8 +269,8 @@ impl Shard {
         } else {
             self.subscribe_on_stream(no, tag, filter, subscription)
         };
-        if existed {
-            self.subscribe_apart(no, filter);
+        if self.config.mesh {
+            self.record_change(no, filter, Change::Subscribed, now);
         }
         self.event_subscription(no, filter, Some(subscription.qos), now);
         Ok(existed)
@@ -423,6 +425,10 @@ impl Shard {
             return ReasonCode::UnspecifiedError;
         };
         let on_control = tag.is_control() && session.subscriptions.remove(filter).is_some();
+        if self.config.mesh {
+            let found = if on_control { Unsubscribed::Known } else { Unsubscribed::Unknown };
+            self.record_change(no, filter, Change::Unsubscribed(found), now);
+        }
         if !on_control {
             let existed = self.unsubscribe_on_streams(no, tag, filter, now);
             if existed {
@@ -430,7 +436,7 @@ impl Shard {
             }
             return unsubscribed(existed);
         }
-        if let Some(streams) = &mut session.streams {
+        if let Some(streams) = self.sessions.get_mut(&no).and_then(|it| it.streams.as_mut()) {
             streams.detached.remove(filter);
         }
         self.store_subscription(no, filter);

@@ -117,7 +117,7 @@ fn is_taken(mesh: &mut Mesh, (client, watcher): (Client, Client)) -> bool {
     for header in ["a→b Sealed", "k→b Sealed"] {
         assert!(mesh.frames.iter().any(|frame| frame == header), "{:?}", mesh.frames);
     }
-    mesh.at(NEW, |new| new.send(client, client.publish(post("up", "again").q2(7).dup())));
+    mesh.at(NEW, |new| new.send(client, client.publish(post("up", "once").q2(7).dup())));
     // It waits for its trail, of which nobody tells here.
     mesh.wait(10_000);
     mesh.at(NEW, |new| new.expect(client, &["pubrec 7"]));

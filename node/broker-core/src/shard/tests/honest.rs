@@ -46,7 +46,7 @@ fn puback_pubrec_and_pubcomp_wait_for_their_rows() {
     bed.send(publisher, publisher.ack(AckKind::Pubrel, 2));
     bed.send(publisher, publisher.ack(AckKind::Pubrel, 2));
     bed.expect(publisher, &[]);
-    assert_eq!(bed.uncommitted[0].3, Promise::Buffered);
+    assert_eq!(bed.uncommitted[0].3, Promise::Synced);
     bed.commit();
     bed.expect(publisher, &["pubcomp 2"]);
     bed.commit_all();

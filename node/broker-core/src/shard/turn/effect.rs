@@ -77,6 +77,8 @@ pub(in crate::shard) enum Effect {
     Gathered(Box<Gathered>),
     /// Send a session more retained messages: those before are owed.
     Replay(SessionNo),
+    /// Set a session's timer.
+    Arm(SessionNo),
     /// Tell the work queues of their new messages.
     Collected(Vec<verge_queues::Collected>),
     /// Review for which queues a session works.
@@ -138,6 +140,7 @@ impl Effect {
             | Self::Filled(_)
             | Self::Gathered(_)
             | Self::Replay(_)
+            | Self::Arm(_)
             | Self::MadeUp
             | Self::Collected(_)
             | Self::Worker(_)

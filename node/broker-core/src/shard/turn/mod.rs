@@ -481,6 +481,7 @@ impl Turn {
                 true => Elsewhere::of(&batch),
                 false => Elsewhere::default(),
             };
+            self.promise = elsewhere.promise(self.promise);
             self.waiting.push_back((ticket, std::mem::take(&mut self.effects), elsewhere, now));
             copies.mirror(&mut batch);
             let promise = std::mem::replace(&mut self.promise, Promise::Memory);

@@ -53,7 +53,8 @@ impl Outbound {
     }
 
     /// Takes back an entry that was read. One that is not away is left alone.
-    pub fn take_back(&mut self, entry: Entry) {
+    pub fn take_back(&mut self, mut entry: Entry) {
+        entry.tag = self.away_tags.take(entry.order).unwrap_or(entry.tag);
         let (bytes, share) = (entry.message.queue_bytes(), entry.share.is_some());
         let lane = self.lane_of(&entry);
         let before = lane.bytes();
@@ -66,6 +67,7 @@ impl Outbound {
 
     /// Forgets an entry whose row is lost; whether it was away.
     pub fn lose(&mut self, class: Class, order: OrderKey) -> bool {
+        self.away_tags.take(order);
         let Some(lane) =
             self.lanes.iter_mut().find(|lane| lane.class == class && lane.lane == order.lane)
         else {

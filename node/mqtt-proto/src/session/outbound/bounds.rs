@@ -33,7 +33,8 @@ impl Outbound {
     /// The same for an entry that has a row, keeping only its place in memory.
     #[doc(hidden)]
     pub fn enqueue_stored(&mut self, entry: &Entry) {
-        debug_assert!(entry.may_be_away());
+        debug_assert!(entry.stored.is_stored());
+        self.away_tags.note(entry);
         let bytes = entry.message.queue_bytes();
         self.lane_of(entry).push_away(entry.order.seq, bytes, entry.share.is_some());
         (self.recalled, self.behind) = (false, true);

@@ -2,9 +2,11 @@
 //!
 //! Order is kept within each stream. A blocked stream does not delay the others.
 
+use std::collections::BTreeMap;
+
 use crate::PacketId;
 
-use super::{Entry, Inflight, InflightState, Outbound, StreamTag};
+use super::{Entry, Inflight, InflightState, OrderKey, Outbound, StreamTag};
 
 /// Most entries looked at behind those that wait for their stream. Beyond it even the other streams
 /// wait: a stream so far behind is about to be reset.
@@ -15,6 +17,36 @@ const LOOK_AHEAD_MAX: usize = 1_024;
 pub struct Place {
     lane: usize,
     at: usize,
+}
+
+/// The data streams of entries that only the store has. Rows do not name streams, which end with their connection.
+#[derive(Debug)]
+#[expect(clippy::box_collection, reason = "every session has the field, and few need the map")]
+pub(super) struct AwayTags(Option<Box<BTreeMap<OrderKey, StreamTag>>>);
+
+impl AwayTags {
+    pub(super) const NONE: Self = Self(None);
+
+    pub(super) fn note(&mut self, entry: &Entry) {
+        if !entry.tag.is_control() {
+            self.0.get_or_insert_default().insert(entry.order, entry.tag);
+        }
+    }
+
+    pub(super) fn take(&mut self, order: OrderKey) -> Option<StreamTag> {
+        self.0.as_mut()?.remove(&order)
+    }
+
+    /// The entries of a stream that has ended go to the control stream.
+    fn end(&mut self, ended: StreamTag) {
+        if let Some(tags) = &mut self.0 {
+            tags.retain(|_, tag| *tag != ended);
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.as_ref().is_none_or(|tags| tags.is_empty())
+    }
 }
 
 impl Outbound {
@@ -42,7 +74,9 @@ impl Outbound {
                 return None;
             }
             let free = of.near.iter().take_while(|entry| !self.is_held_at(of, entry.order.seq));
-            if let Some(at) = free.take(left).position(&mut ready) {
+            let in_order =
+                if self.away_tags.is_empty() { left } else { left.min(of.near_before_away()) };
+            if let Some(at) = free.take(in_order).position(&mut ready) {
                 return Some(Place { lane, at });
             }
             left = left.saturating_sub(of.near.len());
@@ -87,6 +121,7 @@ impl Outbound {
     /// Removes everything owed on a stream that is over: in flight with packet id and state, then
     /// queued.
     pub fn remove_of(&mut self, tag: StreamTag) -> Vec<(Entry, Option<(PacketId, InflightState)>)> {
+        self.away_tags.end(tag);
         let mut removed = Vec::new();
         let on_it = self.inflight.iter().filter(|(_, inflight)| inflight.entry.tag == tag);
         let ids: Vec<_> = on_it.map(|(id, inflight)| (id, inflight.state)).collect();

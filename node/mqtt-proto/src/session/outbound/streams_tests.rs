@@ -81,3 +81,19 @@ fn what_is_held_back_is_not_ready() {
 fn at(at: usize) -> Place {
     Place { lane: 0, at }
 }
+
+#[test]
+fn a_stored_entry_keeps_its_stream_and_its_place() {
+    let mut outbound = queue(&[8]);
+    let of_stream = |seq| Entry {
+        tag: StreamTag(4),
+        stored: crate::session::Stored::Whole,
+        ..entry(1, seq, QoS::AtLeastOnce)
+    };
+    outbound.enqueue_stored(&of_stream(2));
+    outbound.push(of_stream(3));
+    assert_eq!(outbound.find_ready(|it| it.tag == StreamTag(4)), None);
+    outbound.take_back(Entry { tag: StreamTag::CONTROL, ..of_stream(2) });
+    let place = outbound.find_ready(|it| it.tag == StreamTag(4)).unwrap();
+    assert_eq!(outbound.at(place).unwrap().order.seq, 2);
+}

@@ -178,7 +178,7 @@ impl Shard {
                 }
                 match session.outbound.next_step() {
                     Some(Step::Publish(packet_id) | Step::PublishAgain(packet_id)) => {
-                        grown.extend(send_inflight(session, conn, packet_id, shared, now));
+                        grown.extend(send_inflight(session, conn, packet_id, turn, shared, now));
                     }
                     Some(Step::ReleaseAgain(packet_id)) => {
                         write_pubrel(conn, packet_id);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustc_hash::FxHashMap;
 use verge_model::{Millis, Now};
 use verge_mqtt_proto::PacketId;
-use verge_mqtt_proto::session::{Inbound, Receipt};
+use verge_mqtt_proto::session::Receipt;
 
 use super::api::{StreamNo, Via};
 use crate::shard::api::SessionNo;
@@ -62,6 +62,7 @@ impl Session {
     /// Notes a PUBREL; false if no message with this id was pending.
     pub(in crate::shard) fn released(&mut self, stream: StreamNo, id: PacketId) -> bool {
         let known = if stream.is_control() {
+            self.moving.forget_receipts(id);
             self.inbound.handle_pubrel(id)
         } else {
             self.streams.as_mut().is_some_and(|streams| streams.received.remove(&(stream, id)))
@@ -69,18 +70,15 @@ impl Session {
         known || self.streams.as_mut().is_some_and(|streams| streams.orphans.remove(&id))
     }
 
-    /// The client has let go of all it sent here, or it is not known what it has.
-    pub(in crate::shard) fn forget_all_received(&mut self) {
-        self.inbound = Inbound::default();
-        if let Some(streams) = &mut self.streams {
-            streams.received.clear();
-            streams.orphans.clear();
-        }
+    /// The client has released this id of an ended stream at another node.
+    pub(in crate::shard) fn forget_orphan(&mut self, id: PacketId) {
+        self.streams.iter_mut().for_each(|streams| _ = streams.orphans.remove(&id));
     }
 
     /// Takes back a PUBLISH that could not be stored.
     pub(in crate::shard) fn forget_received(&mut self, stream: StreamNo, id: PacketId) {
         if stream.is_control() {
+            self.moving.forget_receipts(id);
             self.inbound.forget(id);
         } else if let Some(streams) = &mut self.streams {
             streams.received.remove(&(stream, id));
@@ -118,6 +116,7 @@ impl Shard {
             return self.await_repeats(no, unrepeated, now);
         }
         for id in session.inbound.forget_unrepeated() {
+            session.moving.forget_receipts(id);
             self.turn.batch.delete_received(no.0, id.get());
         }
     }
@@ -125,7 +124,10 @@ impl Shard {
     /// Stores that a QoS 2 PUBLISH was received.
     pub(in crate::shard) fn store_received(&mut self, via: Via, no: SessionNo, id: PacketId) {
         if via.stream.is_control() {
-            self.turn.batch.put_received(no.0, id.get());
+            self.sessions
+                .get(&no)
+                .into_iter()
+                .for_each(|it| it.put_received(id, &mut self.turn.batch));
             self.delete_received_on_stream(no, id);
         } else {
             self.turn.batch.put_received_on_stream(no.0, id.get());

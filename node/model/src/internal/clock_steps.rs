@@ -1,0 +1,79 @@
+//! The steps forward of a node's wall clock, kept across restarts so that they age nothing that is stored.
+
+use serde::{Deserialize, Serialize};
+
+use crate::clock_skips::ClockSkips;
+use crate::{Now, UnixMillis};
+
+/// The smallest step, in milliseconds. Time synchronisation slews a clock by less.
+const STEP_MIN: u64 = 10_000;
+
+const STEPS_MAX: usize = 16;
+
+/// The clock showed `began..=from`, and then jumped ahead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Step {
+    began: u64,
+    from: u64,
+    by: u64,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ClockSteps {
+    /// For deadlines.
+    pub skips: ClockSkips,
+    /// For times in the past, oldest first.
+    steps: Vec<Step>,
+    /// The clocks at the start or the last step.
+    #[serde(skip)]
+    base: Option<Now>,
+}
+
+impl ClockSteps {
+    /// Returns whether there is news to store.
+    pub fn observe(&mut self, now: Now) -> bool {
+        self.skips.observe(now);
+        let base = *self.base.get_or_insert(now);
+        let from = base.wall.0.saturating_add(now.mono.0).saturating_sub(base.mono.0);
+        if from.abs_diff(now.wall.0) < STEP_MIN {
+            return false;
+        }
+        self.base = Some(now);
+        match now.wall.0.checked_sub(from) {
+            Some(by) => self.steps.push(Step { began: base.wall.0, from, by }),
+            None => self.steps.retain(|it| it.from.saturating_add(it.by) <= now.wall.0),
+        }
+        self.steps.drain(..self.steps.len().saturating_sub(STEPS_MAX));
+        true
+    }
+
+    /// A stored time by the clock as it is now.
+    #[must_use]
+    pub fn correct(&self, time: UnixMillis) -> UnixMillis {
+        UnixMillis(self.steps.iter().fold(time.0, |at, step| {
+            // What an earlier step has moved precedes this one too.
+            let is_covered =
+                at <= step.from && (at != time.0 || step.began <= at.saturating_add(STEP_MIN));
+            if is_covered { at.saturating_add(step.by) } else { at }
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Millis;
+
+    #[test]
+    fn a_step_moves_only_the_times_that_the_wrong_clock_gave() {
+        let (mut steps, at) = (ClockSteps::default(), |mono, wall| Now {
+            mono: Millis(mono),
+            wall: UnixMillis(wall),
+        });
+        assert!(!steps.observe(at(0, 100_000)) && steps.observe(at(5_000, 905_000)));
+        let corrected = [50_000, 102_000, 906_000].map(|it| steps.correct(UnixMillis(it)).0);
+        assert_eq!(corrected, [50_000, 902_000, 906_000]);
+        assert!(steps.observe(at(6_000, 106_000)));
+        assert_eq!(steps.correct(UnixMillis(102_000)).0, 102_000);
+    }
+}
