@@ -13,7 +13,7 @@ BUILD_PACKAGES := build-essential pkg-config cmake clang lld libclang-dev libssl
 PACKAGING_PACKAGES := python3 file
 CROSS_PACKAGES := g++-aarch64-linux-gnu qemu-user
 LINT_PACKAGES := git python3-venv shellcheck $(if $(shell command -v npm),,nodejs npm)
-TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) python3-pip curl iproute2 openssl valgrind tzdata libfontconfig1 \
+TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) python3-pip curl e2fsprogs iproute2 openssl valgrind tzdata libfontconfig1 \
 	$(if $(shell command -v mvn),,maven) $(if $(shell command -v javac),,default-jdk-headless)
 INTEROP_PACKAGES := buildah lintian mmdebstrap systemd-container
 KAFKA_POM := tests/interop/kafka-pom.xml
@@ -35,6 +35,8 @@ export VERGE_TEST_UNPRIVILEGED := 1
 endif
 # What test scripts take: BIN_DIR BUILD_DIR.
 DIRS := $(abspath $(BIN)) $(abspath $(TARGET))
+CHECKER := tests/checker/run.sh $(abspath $(BIN)) $(TOOLS)/checker
+CHECKER_SEEDS ?= 1 2 3
 DEMO_ARGS ?=
 BENCH_ARGS ?=
 # More cargo features for `run`, which has delta and etsi, and for `dist` and `cross`, which have none.
@@ -147,6 +149,8 @@ DIFFERENTIAL := $(CARGO) test --manifest-path tests/differential/Cargo.toml --ta
 test: test-rust test-counts ## The short check: one small instance of every kind of test.
 	@VERGE_REGION_NODES=6 $(STEP) "a region and a storm" 0 $(NEXTEST) --run-ignored only \
 		mesh::region:: mesh::storms::nothing_is_lost_while_sessions_roam
+	@$(STEP) "checker" 900 $(CHECKER) --rounds 3 --fault-secs 2 --power-optional \
+		--set handover.linger=2s --set shutdown.deadline=2s
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync=line test-libraries test-scripts
 	@$(STEP) "demo" 300 $(MAKE) --no-print-directory --assume-old=demo-programs run DEMO_ARGS='--vehicles 10 --seconds 10 --calm'
 	@[ -z "$$VERGE_TEST_UNPRIVILEGED" ] || echo "SKIPPED without root: full disks and network namespaces"
@@ -220,8 +224,16 @@ soak: soak-once ## The same, then hundreds of kills, long storms, and simulation
 		round=$$((round + 1)); \
 	done
 
-.PHONY: storms
-storms: build test-deps ## 24 nodes in networks of their own to which things happen, for 10 minutes each. VERGE_MESH_NODES, VERGE_MESH_SECS.
+.PHONY: storms checker
+checker: build test-deps ## Overlapping faults, power failures and operations on real nodes, in four layouts for each of CHECKER_SEEDS. Needs root.
+	@$(STEP) "checker, a wiped disk" 1800 $(CHECKER) --wipe
+	@status=0; for seed in $(CHECKER_SEEDS); do \
+		for layout in "--regions 1" "--regions 1 --strict" "--regions 2" "--regions 2 --strict"; do \
+			$(STEP) "checker --seed $$seed $$layout" 3600 $(CHECKER) --seed $$seed $$layout || status=1; \
+		done; \
+	done; exit $$status
+
+storms: checker ## The checker, then 24 nodes in networks of their own to which things happen, for 10 minutes each. VERGE_MESH_NODES, VERGE_MESH_SECS.
 	VERGE_MESH_NODES=$${VERGE_MESH_NODES:-24} VERGE_MESH_SECS=$${VERGE_MESH_SECS:-600} \
 		$(TEST) --test processes mesh::storms:: -- --include-ignored --nocapture --test-threads 1
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Lints every shell, Python and JavaScript file that .ci/unlinted.txt does not list: shellcheck,
-# ruff and ESLint on all of them, mypy on Python outside tests/, and tsc on the dashboard.
+# ruff and ESLint on all of them, mypy on Python outside tests/ and on tests/checker, and tsc on the
+# dashboard.
 #
 # Usage: .ci/lint-scripts.sh BUILD_DIR    (ruff, mypy, ESLint and tsc are installed there on first use)
 set -euo pipefail
@@ -43,6 +44,8 @@ if [ "${#typed[@]}" -gt 0 ]; then
     pypi_tool "$mypy" --version >/dev/null
     "$build_dir/${mypy/==/-}/bin/pip" install --quiet --disable-pip-version-check -r docs/examples/requirements.txt
     pypi_tool "$mypy" --strict --cache-dir=/dev/null "${typed[@]}"
+    # The checker imports tests/interop/harness.py, which has no annotations.
+    MYPYPATH=tests/interop pypi_tool "$mypy" --strict --cache-dir=/dev/null --follow-imports=silent tests/checker
 fi
 
 VERGE_NPM_DIR="$(tests/dashboard/packages.sh "$build_dir")"
