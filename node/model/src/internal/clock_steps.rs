@@ -10,10 +10,9 @@ const STEP_MIN: u64 = 10_000;
 
 const STEPS_MAX: usize = 16;
 
-/// The clock showed `began..=from`, and then jumped ahead.
+/// The clock showed `from`, and then jumped ahead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Step {
-    began: u64,
     from: u64,
     by: u64,
 }
@@ -40,22 +39,21 @@ impl ClockSteps {
         }
         self.base = Some(now);
         match now.wall.0.checked_sub(from) {
-            Some(by) => self.steps.push(Step { began: base.wall.0, from, by }),
+            Some(by) => self.steps.push(Step { from, by }),
             None => self.steps.retain(|it| it.from.saturating_add(it.by) <= now.wall.0),
         }
         self.steps.drain(..self.steps.len().saturating_sub(STEPS_MAX));
         true
     }
 
-    /// A stored time by the clock as it is now.
+    /// A stored time by the clock as it is now. A clock can show a time in several boots, and the latest reading counts.
     #[must_use]
     pub fn correct(&self, time: UnixMillis) -> UnixMillis {
-        UnixMillis(self.steps.iter().fold(time.0, |at, step| {
-            // What an earlier step has moved precedes this one too.
-            let is_covered =
-                at <= step.from && (at != time.0 || step.began <= at.saturating_add(STEP_MIN));
-            if is_covered { at.saturating_add(step.by) } else { at }
-        }))
+        let after =
+            |at: u64, step: &Step| if at <= step.from { at.saturating_add(step.by) } else { at };
+        let readings =
+            (0..self.steps.len()).map(|first| self.steps[first..].iter().fold(time.0, after));
+        readings.max().map_or(time, UnixMillis)
     }
 }
 
@@ -65,14 +63,14 @@ mod tests {
     use crate::Millis;
 
     #[test]
-    fn a_step_moves_only_the_times_that_the_wrong_clock_gave() {
+    fn a_step_moves_only_the_times_before_it() {
         let (mut steps, at) = (ClockSteps::default(), |mono, wall| Now {
             mono: Millis(mono),
             wall: UnixMillis(wall),
         });
         assert!(!steps.observe(at(0, 100_000)) && steps.observe(at(5_000, 905_000)));
         let corrected = [50_000, 102_000, 906_000].map(|it| steps.correct(UnixMillis(it)).0);
-        assert_eq!(corrected, [50_000, 902_000, 906_000]);
+        assert_eq!(corrected, [850_000, 902_000, 906_000]);
         assert!(steps.observe(at(6_000, 106_000)));
         assert_eq!(steps.correct(UnixMillis(102_000)).0, 102_000);
     }
