@@ -18,11 +18,14 @@ impl Record for ReceivedRecord {
         1
     }
 
-    /// In a mesh, the broker appends what it knows of the message.
+    /// In a mesh, the broker appends a list of receipts, which begins with their number.
     fn decode(bytes: &[u8]) -> Result<Self, super::RecordError> {
         match bytes {
             [] => Err(super::RecordError::Empty { record: Self::NAME }),
-            [Self::VERSION, ..] => Ok(Self {}),
+            [Self::VERSION] | [Self::VERSION, 1..=u8::MAX, _, ..] => Ok(Self {}),
+            [Self::VERSION, rest @ ..] => {
+                Err(super::RecordError::Trailing { record: Self::NAME, bytes: rest.len() })
+            }
             [version, body @ ..] => Self::decode_old(*version, body),
         }
     }
@@ -57,6 +60,7 @@ mod tests {
     #[test]
     fn golden_bytes() {
         golden::holds(&ReceivedRecord {}, "01");
+        assert_eq!(ReceivedRecord::decode(&[1, 1, 7, 0, 0, 0]), Ok(ReceivedRecord {}));
         golden::holds(&SeenRecord { seen_at: UnixMillis(300) }, "01ac02");
     }
 }
