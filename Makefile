@@ -13,7 +13,7 @@ BUILD_PACKAGES := build-essential pkg-config cmake clang lld libclang-dev libssl
 PACKAGING_PACKAGES := python3 file
 CROSS_PACKAGES := g++-aarch64-linux-gnu qemu-user
 LINT_PACKAGES := git python3-venv shellcheck $(if $(shell command -v npm),,nodejs npm)
-TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) python3-pip curl e2fsprogs iproute2 openssl valgrind tzdata libfontconfig1 \
+TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) python3-pip curl iproute2 openssl valgrind tzdata libfontconfig1 \
 	$(if $(shell command -v mvn),,maven) $(if $(shell command -v javac),,default-jdk-headless)
 INTEROP_PACKAGES := buildah lintian mmdebstrap systemd-container
 KAFKA_POM := tests/interop/kafka-pom.xml

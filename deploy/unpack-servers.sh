@@ -15,7 +15,7 @@ umask 022
 export LC_ALL=C
 
 all=(haproxy mosquitto postgresql mariadb-server redis-server slapd influxdb clickhouse-server
-    prometheus chromium debhelper nftables)
+    prometheus chromium debhelper nftables e2fsprogs)
 
 # Sets, for NAME $1: the `packages` to ask for, a pattern for the dependencies that are `parts` of
 # it, its `programs`, and whether it is a `tool`, which is unpacked only if the machine lacks it.
@@ -34,6 +34,7 @@ describe() {
         chromium) parts=chromium-common tool=true ;;
         debhelper) parts='libdebhelper-perl|dh-.*|man-db' programs=(dh) tool=true ;;
         nftables) programs=(nft) tool=true ;;
+        e2fsprogs) programs=(mke2fs) tool=true ;;
         *) echo "$0: $1 is none of: ${all[*]}" >&2; exit 2 ;;
     esac
 }

@@ -21,7 +21,7 @@ class Disk:
     def __init__(self, root: Path) -> None:
         self.root, self.image = root, root.with_suffix(".img")
         root.mkdir(exist_ok=True)
-        run("mkfs.ext4", "-q", self.image, IMAGE_SIZE)
+        run("mke2fs", "-t", "ext4", "-q", self.image, IMAGE_SIZE)
         self.mount()
 
     def mount(self) -> None:
