@@ -65,6 +65,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot read stored data."
 
+      # A store that refuses writes or fails reads raises this alarm too, and has its own alerts.
+      - alert: VergeStorageAlarm
+        expr: |
+          verge_alarms{alarm="storage"} > 0
+          unless on (job, instance) (verge_storage_writable == 0 or verge_storage_readable == 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports a problem with its storage."
+
       - alert: VergeMemoryFull
         expr: verge_memory_used_bytes > verge_memory_full_bytes
         for: 2m
@@ -84,6 +94,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses connections: {{ $labels.reason }}."
+
+      - alert: VergeQueueFilling
+        expr: verge_alarms{alarm="queue"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A queue at {{ $labels.instance }} has reached half its bound."
 
       # A message for a session or stream that has just ended is no fault.
       - alert: VergeMessagesDropped
@@ -175,6 +192,33 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Messages have waited {{ $value | humanizeDuration }} for {{ $labels.peer }}."
+
+      - alert: VergeMessagesUnrouted
+        expr: verge_custody_held{part="unrouted_messages"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanize }} messages wait at {{ $labels.instance }} until it has met its mesh."
+
+      # Many nodes report the same cause of the next three, so each fires once for all of them.
+      - alert: VergeDecommissionNear
+        expr: count(verge_alarms{alarm="decommission"} > 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A member has been away for half of mesh.forget_after, after which its messages are given up."
+
+      - alert: VergeCustodyGivenUp
+        expr: max by (part) (increase(verge_custody_given_up_total[10m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A node was decommissioned while it held {{ $labels.part }}."
+
+      - alert: VergeTwinNodes
+        expr: count(verge_alarms{alarm="twin"} > 0)
+        labels: {severity: critical}
+        annotations:
+          summary: "Two nodes have run under one name, as from copies of one disk."
 
       - alert: VergeLinkSaturated
         expr: increase(verge_messages_dropped_qos0_total{reason="link_full"}[10m]) > 0

@@ -13,6 +13,12 @@ tests:
       - {series: 'verge_alarms{instance="a", alarm="config"}', values: 0x40}
       - {series: 'verge_alarms{instance="a", alarm="settings"}', values: 0x40}
       - {series: 'verge_alarms{instance="a", alarm="certificate"}', values: 0x40}
+      - {series: 'verge_alarms{instance="a", alarm="storage"}', values: 0x40}
+      - {series: 'verge_alarms{instance="a", alarm="queue"}', values: 0x40}
+      - {series: 'verge_alarms{instance="a", alarm="decommission"}', values: 0x40}
+      - {series: 'verge_alarms{instance="a", alarm="twin"}', values: 0x40}
+      - {series: 'verge_custody_held{instance="a", part="unrouted_messages"}', values: 0x26 50x3 0x9}
+      - {series: 'verge_custody_given_up_total{instance="a", part="outbox_rows"}', values: 3x40}
       - {series: 'verge_mesh_grant_violations_total{instance="a", kind="role"}', values: 3x40}
       - {series: 'verge_storage_size_bytes{instance="a"}', values: 1000x40}
       - {series: 'verge_storage_writable{instance="a"}', values: 1x40}
@@ -60,6 +66,7 @@ tests:
       - {series: 'uplink_lag_rows{instance="a"}', values: 900000-1000x40}
       - {series: 'lake_upkeep_failures_total{instance="a"}', values: 0x40}
       # These rise in normal operation.
+      - {series: 'verge_custody_held{instance="a", part="session_messages"}', values: 0+1x40}
       - {series: 'up{instance="a", job="another"}', values: 0x40}
       - {series: 'verge_connections_closed_total{instance="a", reason="keep_alive_timeout"}', values: 0+1x40}
       - {series: 'verge_ledger_dropped_debts_total{instance="a", reason="session_ended"}', values: 0+1x40}
@@ -80,6 +87,15 @@ tests:
       - {series: 'verge_alarms{instance="a", alarm="config"}', values: 1x40}
       - {series: 'verge_alarms{instance="a", alarm="settings"}', values: 1x40}
       - {series: 'verge_alarms{instance="a", alarm="certificate"}', values: 1x40}
+      - {series: 'verge_alarms{instance="c", alarm="storage"}', values: 1x40}
+      - {series: 'verge_alarms{instance="a", alarm="queue"}', values: 1x40}
+      - {series: 'verge_alarms{instance="a", alarm="decommission"}', values: 1x40}
+      - {series: 'verge_alarms{instance="b", alarm="decommission"}', values: 1x40}
+      - {series: 'verge_alarms{instance="a", alarm="twin"}', values: 1x40}
+      - {series: 'verge_alarms{instance="b", alarm="twin"}', values: 1x40}
+      - {series: 'verge_custody_held{instance="a", part="unrouted_messages"}', values: 50x40}
+      - {series: 'verge_custody_given_up_total{instance="a", part="outbox_rows"}', values: 0x25 7x14}
+      - {series: 'verge_custody_given_up_total{instance="b", part="outbox_rows"}', values: 0x25 7x14}
       - {series: 'verge_mesh_grant_violations_total{instance="a", kind="role"}', values: 0+1x40}
       - {series: 'verge_storage_writable{instance="a"}', values: 0x40}
       - {series: 'verge_storage_free_bytes{instance="a"}', values: 199x40}
@@ -134,6 +150,12 @@ tests:
           - {labels: '{alertname="VergeConfigFailed"}', value: 1}
           - {labels: '{alertname="VergeSettingsRefused"}', value: 1}
           - {labels: '{alertname="VergeCertificateAlarm"}', value: 1}
+          - {labels: '{alertname="VergeStorageAlarm"}', value: 1}
+          - {labels: '{alertname="VergeQueueFilling"}', value: 1}
+          - {labels: '{alertname="VergeDecommissionNear"}', value: 1}
+          - {labels: '{alertname="VergeTwinNodes"}', value: 1}
+          - {labels: '{alertname="VergeMessagesUnrouted"}', value: 1}
+          - {labels: '{alertname="VergeCustodyGivenUp"}', value: 1}
           - {labels: '{alertname="VergeGrantViolated"}', value: 1}
           - {labels: '{alertname="VergeStorageNotWritable"}', value: 1}
           - {labels: '{alertname="VergeDiskFilling"}', value: 1}
@@ -256,3 +278,22 @@ tests:
         exp_samples:
           - {labels: '{instance="low"}', value: 1}
           - {labels: '{instance="fast"}', value: 1}
+
+  - name: the storage alarm fires only for causes without an alert of their own
+    interval: 1m
+    input_series:
+      - {series: 'verge_alarms{instance="damaged", alarm="storage"}', values: 1x10}
+      - {series: 'verge_storage_writable{instance="damaged"}', values: 1x10}
+      - {series: 'verge_storage_readable{instance="damaged"}', values: 1x10}
+      - {series: 'verge_alarms{instance="full", alarm="storage"}', values: 1x10}
+      - {series: 'verge_storage_writable{instance="full"}', values: 0x10}
+      - {series: 'verge_storage_readable{instance="full"}', values: 1x10}
+      - {series: 'verge_alarms{instance="unread", alarm="storage"}', values: 1x10}
+      - {series: 'verge_storage_writable{instance="unread"}', values: 1x10}
+      - {series: 'verge_storage_readable{instance="unread"}', values: 0x10}
+    alert_rule_test:
+      - alertname: VergeStorageAlarm
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {instance: damaged, alarm: storage, severity: warning}
+            exp_annotations: {summary: damaged reports a problem with its storage.}
