@@ -92,6 +92,16 @@ export function get(path, query, signal) {
 }
 
 /**
+ * A node's metrics in Prometheus's text format, without the series that grow with the mesh.
+ * @param {string} node
+ * @param {AbortSignal} signal
+ */
+export async function getMetrics(node, signal) {
+  const limited = AbortSignal.any([signal, AbortSignal.timeout(READ_TIMEOUT_MS)]);
+  return (await send('GET', '/metrics', { query: { node, peers: false }, signal: limited })).text();
+}
+
+/**
  * The items of all pages of a list.
  * @param {string} path
  * @param {AbortSignal} signal

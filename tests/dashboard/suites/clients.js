@@ -81,6 +81,8 @@ export function clientsSuite() {
     await shows(card(page, 'Subscriptions'), 'cmd/car-parked');
     await shows(card(page, 'Moves'), 'rsu-east rsu-west');
 
+    await go(page, 'node?id=rsu-west');
+    await shows(card(page, 'Held for others'), /Total \d+ Sessions \d+ Session messages 3\b/);
     await go(page, 'sessions');
     await field(page, 'Node').selectOption('rsu-west');
     await shows(card(page, 'Sessions'), 'car-parked rsu-west offline 1 3');

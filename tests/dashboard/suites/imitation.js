@@ -18,6 +18,14 @@ import { HOSTILE, eventually } from '../support/common.js';
 import { imitateLargeMesh } from '../support/large-mesh.js';
 import { mesh } from '../support/mesh.js';
 
+const METRICS = `verge_sessions 4
+verge_sessions_parked_total 9
+verge_custody_given_up_total{part="wills"} 5
+verge_custody_held{part="forward_log_messages"} 1200
+verge_custody_held{part="unrouted_messages"} 30
+verge_custody_held{part="wills"} 0
+`;
+
 export function imitationSuite() {
   it('sums the mesh, puts its problems first, and pages its lists', async (t) => {
     const options = {
@@ -88,6 +96,32 @@ export function imitationSuite() {
     await shows(first, 'rsu-12');
     await go(page, 'node?id=rsu-9');
     await shows(page.locator('main'), `clock: its clock is -5 s from that of ${HOSTILE}`);
+    await assertNoMarkup(page);
+  });
+
+  it('sums what a node holds, and names the nodes that it waits for', async (t) => {
+    const page = await open(t, mesh.west, 'node?id=rsu-3', {
+      async prepare(fresh) {
+        await imitateLargeMesh(fresh);
+        const answer = (path, json) =>
+          fresh.route(`**/api/v1/${path}?*`, (route) => route.fulfill({ json }));
+        const peer = { state: 'down', via: {}, links: [] };
+        const items = [
+          { ...peer, node_id: HOSTILE, forward_pending: 1200 },
+          { ...peer, node_id: 'rsu-4', forward_pending: 0 },
+        ];
+        await answer('members', { items, total: items.length });
+        await answer('node', { started_at: '2026-01-01T12:00:00Z', listeners: [] });
+        await fresh.route('**/metrics?node=rsu-3&*', (route) => route.fulfill({ body: METRICS }));
+      },
+    });
+    const held = card(page, 'Held for others');
+    await shows(
+      held,
+      'Total 1,234 Sessions 4 Forward log messages 1,200 Unrouted messages 30 Waits for',
+      HOSTILE,
+    );
+    assert.doesNotMatch(await held.innerText(), /Wills|rsu-4/);
     await assertNoMarkup(page);
   });
 

@@ -1,6 +1,6 @@
-// One node: its figures, status, links and log.
+// One node: its figures, status, what it holds for others, links and log.
 
-import { call, get, may } from '../api.js';
+import { call, get, getMetrics, may } from '../api.js';
 import { fill, h, patch } from '../dom.js';
 import { alarmsOf, troublesOf, watchFleet } from '../fleet.js';
 import { NONE, dateTime, millis, nodeRole, position } from '../format.js';
@@ -14,6 +14,7 @@ import { statusFacts } from '../ui/node-status.js';
 import { trafficStats } from '../ui/stats.js';
 import { localTable, numberColumn } from '../ui/table.js';
 import { badge, card, code, empty, errorSlot, facts, heading, notice } from '../ui/widgets.js';
+import { heldFacts } from './node-held.js';
 import { logCard } from './node-log.js';
 
 /** @import { Alarm } from '../fleet-types.js' */
@@ -49,12 +50,16 @@ export function nodePage({ root, params, signal }) {
   const peers = localTable(PEERS, PEER_ROWS);
   const errors = errorSlot(signal);
   const peersCard = card('Peers', [errors.element, peers.element]);
+  const [held, heldErrors] = [h('div'), errorSlot(signal)];
+  const heldCard = card('Held for others', [heldErrors.element, held]);
   const drain = button('Drain', () => askDrain(id), 'danger');
   const resume = button('Accept clients', () => askResume(id));
   /** @type {MeshNode | undefined} */
   let node;
   /** @type {NodeInfo | undefined} */
   let info;
+  /** @type {Member[]} */
+  let others = [];
   /** @type {Alarm[]} */
   let alarms = [];
   /** @type {Set<string>} */
@@ -84,24 +89,34 @@ export function nodePage({ root, params, signal }) {
     problems,
     stats,
     charts.element,
-    h('div', { class: 'columns' }, card('Status', [fleetErrors, status]), card('Details', about)),
+    h(
+      'div',
+      { class: 'columns' },
+      card('Status', [fleetErrors, status]),
+      card('Details', about),
+      heldCard,
+    ),
     may('operator') && logCard(id, signal),
     peersCard,
   );
 
-  const reload = poll(signal, POLL_MS, () =>
-    errors.attempt(async () => {
-      if (!node?.status) return;
+  const reload = poll(signal, POLL_MS, async () => {
+    if (!node?.status) return;
+    await errors.attempt(async () => {
       /** @type {[NodeInfo, List<Member>]} */
       const [answer, members] = await Promise.all([
         get('node', { node: id }, signal),
         get('members', { node: id, limit: 1000 }, signal),
       ]);
       info = answer;
-      patch(about, details(node, info));
-      peers.show(members.items.filter((it) => !it.is_self));
-    }),
-  );
+      if (node) patch(about, details(node, info));
+      others = members.items.filter((it) => !it.is_self);
+      peers.show(others);
+    });
+    await heldErrors.attempt(async () =>
+      patch(held, heldFacts(await getMetrics(id, signal), others)),
+    );
+  });
 
   watchMesh(
     signal,
@@ -109,7 +124,7 @@ export function nodePage({ root, params, signal }) {
       const hadStatus = Boolean(node?.status);
       node = mesh.nodes.find((it) => it.node_id === id);
       const history = mesh.nodeHistory.get(id) ?? [];
-      stats.hidden = charts.element.hidden = peersCard.hidden = !node?.status;
+      stats.hidden = charts.element.hidden = peersCard.hidden = heldCard.hidden = !node?.status;
       if (!node) return patch(problems, notice('bad', 'The mesh has no node of this name.'));
       const { tone, label } = healthOf(node);
       absent = absentOf(mesh.nodes);
