@@ -32,15 +32,26 @@ impl Mount {
         Some(Self(at))
     }
 
-    /// Takes what is left, so that a compaction gives the node none of it.
+    /// Takes what is left. It also links the node's files, so that deleting one makes no room.
     pub(crate) fn fill(&self) {
-        let mut file = fs::File::create(self.0.join("ballast")).expect("a file can be made");
-        while file.write_all(&[0; 4_096]).is_ok() {}
+        let ballast = self.0.join("ballast");
+        fs::create_dir_all(&ballast).expect("a folder can be made");
+        let mut file = fs::File::create(ballast.join("zeros")).expect("a file can be made");
+        let mut has_grown = true;
+        while std::mem::take(&mut has_grown) {
+            while file.write_all(&[0; 4_096]).is_ok() {
+                has_grown = true;
+            }
+            let files = fs::read_dir(&self.0).expect("it is mounted").flatten();
+            for file in files.filter(|file| file.file_name() != "room-to-start") {
+                has_grown |= fs::hard_link(file.path(), ballast.join(file.file_name())).is_ok();
+            }
+        }
     }
 
     /// Gives back what [`fill`](Self::fill) took.
     pub(crate) fn empty(&self) {
-        fs::remove_file(self.0.join("ballast")).expect("a file can be removed");
+        fs::remove_dir_all(self.0.join("ballast")).expect("a folder can be removed");
     }
 
     fn remount(&self, how: &str) {
