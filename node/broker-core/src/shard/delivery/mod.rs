@@ -523,6 +523,7 @@ pub(in crate::shard) fn settle_row(
     debts::delete(session.no, entry, batch);
     if session.entry.is_some() {
         session.note_settled(entry.name(), now.wall);
+        session.moving.note_completed(entry.name());
         if session.moving.has_seen(entry.name())
             && entry.stored.is_stored()
             && !Mutation::SeenNotStored.is_on()

@@ -114,7 +114,7 @@ impl Shard {
     /// Claims a session anew, and asks for the segment of `told` too.
     pub(in crate::shard) fn claim_beyond(&mut self, no: SessionNo, told: Claim, now: Now) {
         let wait = now.mono + self.config.handover_unreachable_wait;
-        self.recall(no, now);
+        self.recall_for_merge(no, now);
         let is_routed = self.mark_conflicting(no, now);
         let Some(session) = self.sessions.get(&no) else { return };
         // Its entry may name a later owner, of whom no home would tell it then.

@@ -313,7 +313,7 @@ impl Shard {
         if !self.sessions.get(&no).is_some_and(|session| session.moving.may_doubt()) {
             return;
         }
-        self.recall(no, now);
+        self.recall_for_merge(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let (here, batch) = (self.config.node, &mut self.turn.batch);
         session.outbound.return_aside();

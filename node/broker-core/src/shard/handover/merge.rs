@@ -195,6 +195,10 @@ impl Shard {
             if session.moving.note_seen(*name) || copy.is_some() && session.moving.has_seen(*name) {
                 batch.put_over(no.0, *name);
             }
+            // A copy that is only in the store was not taken out, and is still owed.
+            if copy.is_some() || session.outbound.is_recalled() {
+                session.moving.note_completed(*name);
+            }
             session.moving.change().straight.vouch(*name);
             if let Some(copy) = copy {
                 self.shared.counters.duplicate_suppressed(1);

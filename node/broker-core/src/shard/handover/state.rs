@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::time::Duration;
 
-use rustc_hash::{FxBuildHasher, FxHashSet};
+use rustc_hash::{FxBuildHasher, FxHashMap};
 use verge_model::{Claim, MessageId, Millis, Mutation, Now};
 use verge_mqtt_proto::QoS;
 
@@ -81,7 +81,7 @@ impl Moving {
 
     /// Whether the message was taken before.
     pub(crate) fn has_seen(&self, id: MessageId) -> bool {
-        let known = self.0.as_deref().is_some_and(|moves| moves.seen.ids.contains(&id));
+        let known = self.0.as_deref().is_some_and(|moves| moves.seen.ids.contains_key(&id));
         known && !Mutation::NoDedupe.is_on()
     }
 
@@ -105,12 +105,24 @@ impl Moving {
 
     /// Forgets a message that was handed over; true if a row stood for it.
     pub(crate) fn forget_seen(&mut self, id: MessageId) -> bool {
-        self.kept().is_some_and(|moves| moves.seen.ids.remove(&id))
+        self.kept().is_some_and(|moves| moves.seen.ids.remove(&id).is_some())
+    }
+
+    /// A message is owed no longer, if it is one that is remembered.
+    pub(crate) fn note_completed(&mut self, id: MessageId) {
+        if let Some(fate) = self.kept().and_then(|moves| moves.seen.ids.get_mut(&id)) {
+            *fate = Fate::Completed;
+        }
     }
 
     /// Messages that were taken.
     pub(crate) fn all_seen(&self) -> impl Iterator<Item = MessageId> {
-        self.seen.ids.iter().copied()
+        self.seen.ids.keys().copied()
+    }
+
+    /// Whether a message that was taken is known to be owed no longer.
+    pub(crate) fn is_completed(&self, id: MessageId) -> bool {
+        self.seen.ids.get(&id) == Some(&Fate::Completed)
     }
 
     /// Whether nothing is on its way: the session's header says all there is.
@@ -145,7 +157,7 @@ impl Moves {
             hold_until: None,
             pace: Pace { came: false, long: false },
             straight: Straight::new(),
-            seen: Seen { ids: FxHashSet::with_hasher(FxBuildHasher), until: None },
+            seen: Seen { ids: FxHashMap::with_hasher(FxBuildHasher), until: None },
             doubt: Doubt::none(),
             completed: Completed::new(),
             bids: Bids::NONE,
@@ -251,30 +263,45 @@ pub(super) struct Pace {
     pub(super) long: bool,
 }
 
+/// What is known of a message that was taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    /// Only the queue can tell, and a part of that may be in the store.
+    Unknown,
+    Completed,
+}
+
 /// Messages that must not be taken twice while segments of a session are merged.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     /// Those that are not owed any more are over: the client has had them, or never will. What is
     /// handed over is forgotten.
-    ids: FxHashSet<MessageId>,
+    ids: FxHashMap<MessageId, Fate>,
     /// Until when ids are remembered; `None`: nothing is.
     pub(super) until: Option<Millis>,
 }
 
 impl Seen {
     fn note(&mut self, id: MessageId) -> bool {
-        self.until.is_some() && self.ids.len() < SEEN_MAX && self.ids.insert(id)
+        let is_new =
+            self.until.is_some() && self.ids.len() < SEEN_MAX && !self.ids.contains_key(&id);
+        if is_new {
+            self.ids.insert(id, Fate::Unknown);
+        }
+        is_new
     }
 
     /// From now on messages are remembered, these first.
     pub(super) fn remember(&mut self, ids: impl IntoIterator<Item = MessageId>, until: Millis) {
-        self.ids.extend(ids);
+        for id in ids {
+            self.ids.entry(id).or_insert(Fate::Unknown);
+        }
         self.until = Some(until);
     }
 
     /// Forgets everything.
     pub(super) fn clear(&mut self) {
-        self.ids = FxHashSet::default();
+        self.ids = FxHashMap::default();
         self.until = None;
     }
 }

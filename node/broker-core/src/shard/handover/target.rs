@@ -193,7 +193,7 @@ impl Shard {
             segment.state.apply(SegmentEvent::Conflicts);
         }
         moves.segments.insert(fragment, segment);
-        self.recall(no, now);
+        self.recall_for_merge(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.remember_from(now);
         self.store_claim(no);

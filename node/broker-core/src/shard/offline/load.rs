@@ -514,7 +514,7 @@ impl Shard {
             self.leave_local(no);
         }
         if moves {
-            self.recall(no, now);
+            self.recall_for_merge(no, now);
             self.note_recalled(no, &restored.over, now);
         }
         match is_for_will {
@@ -533,6 +533,7 @@ impl Shard {
     /// already. A plan for several streams of a session owes it a message more than once.
     fn note_recalled(&mut self, no: SessionNo, over: &BTreeSet<MessageId>, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
+        over.iter().for_each(|name| session.moving.note_completed(*name));
         if session.streams.is_none() {
             let had = session.outbound.take_where(|entry| over.contains(&entry.name()));
             for copy in had.into_iter().chain(session.outbound.take_copies()) {

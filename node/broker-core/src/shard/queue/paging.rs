@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use smallvec::SmallVec;
-use verge_model::{Millis, Now};
+use verge_model::{Class, Millis, Now};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Entry, OrderKey, Outbound, Stored, StreamTag, Wanted};
@@ -18,6 +18,7 @@ use verge_storage::key::QueueKey;
 use verge_storage::record::{Held, QueueRecord, Record as _};
 use verge_storage::{Family, Key as _, Store, StoreError, StoreRows as _};
 
+use super::size::{IN_MEMORY_MAX, Size};
 use crate::drops::Dropped;
 use crate::ledger::{DropReason, Settled};
 use crate::record::{BadRecord, message_from_afar, message_from_record};
@@ -80,6 +81,18 @@ impl Shard {
             if !self.fetch(no, &wanted, now) {
                 return;
             }
+        }
+    }
+
+    /// The same for a session whose messages are compared with those of other log segments. A queue that is
+    /// too long for memory leaves its QoS 1 messages in the store, so that they may come twice.
+    pub(in crate::shard) fn recall_for_merge(&mut self, no: SessionNo, now: Now) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        if !Size::of(&session.outbound).exceeds(IN_MEMORY_MAX) {
+            return self.recall(no, now);
+        }
+        if read_qos2(self.shared.store(), no, &mut session.outbound).is_err() {
+            self.timers.set(now.mono + UNREAD_AGAIN, Timer::Late(no));
         }
     }
 
@@ -218,6 +231,27 @@ impl Shard {
         let key = QueueKey { session_no: no.0, lane: order.lane, seq: order.seq };
         self.turn.batch.delete_queue(key);
     }
+}
+
+/// Takes the QoS 2 messages of a queue back into memory.
+fn read_qos2(store: &dyn Store, no: SessionNo, queue: &mut Outbound) -> Result<(), StoreError> {
+    let away = queue.all_away();
+    for mut rest in away.chunk_by(|one, next| one.lane == next.lane && one.seq < next.seq) {
+        while let Some(first) = rest.first() {
+            let seqs = rest.iter().take(PAGE_ENTRIES).map(|order| order.seq).collect();
+            // The class matters only for a lost row, which is left for when it is next.
+            let wanted = Wanted { lane: first.lane, class: Class::Bulk, seqs };
+            let page = read(store, no, &wanted, &mut || ())?;
+            rest = &rest[page.rows.len().max(1)..];
+            for (_, found) in page.rows {
+                match found {
+                    Found::Entry(entry) if entry.qos == QoS::ExactlyOnce => queue.take_back(entry),
+                    Found::Entry(_) | Found::Lost(_) => {}
+                }
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Reads the rows that are wanted, up to the bounds of a page. `between` is called between its pieces.

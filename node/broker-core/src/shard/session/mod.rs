@@ -244,7 +244,8 @@ impl Session {
             let settled = self.settled.iter().flat_map(|all| all.iter()).map(|(_, id)| *id);
             let owed = self.outbound.after(OrderKey::default());
             let owed = owed.map(|(entry, _)| entry.name());
-            self.moving.remember(settled.chain(owed), now.mono);
+            self.moving.remember(settled.clone().chain(owed), now.mono);
+            settled.for_each(|id| self.moving.note_completed(id));
         }
     }
 
@@ -266,7 +267,10 @@ impl Session {
         let owed: FxHashSet<MessageId> =
             self.outbound.after(OrderKey::default()).map(|(entry, _)| entry.name()).collect();
         let settled = self.settled.iter().flat_map(|all| all.iter()).map(|(_, id)| *id);
-        let known = settled.chain(self.moving.all_seen());
+        // What is only in the store may be any of them.
+        let knows_all = self.outbound.is_recalled();
+        let seen = self.moving.all_seen().filter(|id| knows_all || self.moving.is_completed(*id));
+        let known = settled.chain(seen);
         let mut over: Vec<MessageId> = known.filter(|id| !owed.contains(id)).collect();
         over.sort_unstable();
         over.dedup();
@@ -283,7 +287,7 @@ impl Session {
         // What is only in the store may be any of them.
         let knows_all = self.outbound.first_away().is_none();
         for name in self.moving.all_seen() {
-            match knows_all && !owed.contains(&name) {
+            match (knows_all || self.moving.is_completed(name)) && !owed.contains(&name) {
                 true => batch.put_over(self.no.0, name),
                 false => batch.put_seen(self.no.0, name, wall),
             }
