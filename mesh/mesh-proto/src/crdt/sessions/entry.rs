@@ -143,9 +143,12 @@ impl RegistryEntry {
                 held.entry(known.val.filter.clone()).or_default().push(known.val.clone());
             }
         }
+        // A new dot for a subscription that stands would bring it back where it has been removed since.
+        let standing = self.standing_beside_tombstones(&held);
         for (filter, wanted) in changes {
             let held = held.remove(&filter).unwrap_or_default();
-            if held.len() == 1 && wanted.as_ref() == held.first() {
+            let sole = standing.get(&filter).or(held.first().filter(|_| held.len() == 1));
+            if wanted.is_some() && wanted.as_ref() == sole {
                 continue;
             }
             for known in held {

@@ -65,7 +65,7 @@ struct Pending {
     waiting: SmallVec<[NodeKey; HOMES]>,
     /// Homes in other regions that were asked too.
     abroad: SmallVec<[NodeKey; HOMES]>,
-    /// Units that were asked for a region whose regional nodes are out of reach. Their silence refuses nobody.
+    /// Nodes that were asked because a region's replicas are out of reach. Their silence refuses nobody.
     units: Vec<NodeKey>,
     /// The session is known to be in this region: no other need be waited for.
     is_near: bool,
@@ -162,6 +162,12 @@ impl Registry {
             if !full && !asked && fx.send(*home, Lane::Control, &ask) {
                 pending.waiting.push(*home);
             }
+        }
+        if is_alone && !full {
+            // A node that was cut off or has restarted may not know who has replaced a replica.
+            let mut others = self.linked_candidates(group_of(client.stable_hash()), fx);
+            others.retain(|it| !pending.waiting.contains(it) && fx.send(*it, Lane::Control, &ask));
+            pending.units = others;
         }
         for homes in self.abroad.all(group_of(client.stable_hash())).filter(|_| !full) {
             let asked = homes.iter().find(|home| fx.send(**home, Lane::Control, &ask));
@@ -396,6 +402,20 @@ mod tests {
         registry.set_candidates(vec![Candidate { node: HOMES[0], regional: true }], &mut fx);
         registry.lookup(1, ClientKey::anonymous("obu"), Millis(300), (|_| false, true), &mut fx);
         assert_eq!(answers(&mut fx), [(None, false)], "nobody answered");
+    }
+
+    #[test]
+    fn a_node_that_reaches_no_replica_asks_the_nodes_that_it_does_reach() {
+        let (mut registry, mut fx, client) = (Registry::new(OWN), Effects::default(), registry().2);
+        let (unit, regional) = (NodeKey(9), [NodeKey(2), NodeKey(3), NodeKey(4)]);
+        let all = [OWN, unit].into_iter().chain(regional);
+        let candidates = all.map(|node| Candidate { node, regional: regional.contains(&node) });
+        registry.set_candidates(candidates.collect(), &mut fx);
+        fx.set_link(unit, LinkKind::Fast, LinkState::Established);
+        registry.lookup(1, client, Millis(300), (|_| true, true), &mut fx);
+        assert_eq!(answers(&mut fx), []);
+        registry.handle_reply(unit, LookupReply { id: 1, entry: entry(4, regional[0]) }, &mut fx);
+        assert_eq!(answers(&mut fx), [(Some(4), false)]);
     }
 
     #[test]

@@ -26,7 +26,7 @@ use super::begun::Begun;
 use super::ended::Pass;
 use super::entry::{EntryError, RegistryEntry};
 use super::first::FirstAskers;
-use super::homes::{Candidate, Homes};
+use super::homes::{Candidate, Homes, rank};
 use super::lookup::Lookups;
 use super::remind::Reminders;
 use super::stored::StoredEntries;
@@ -123,6 +123,14 @@ impl Registry {
     /// Begins with the entries that were on disk.
     pub(crate) fn restore(&mut self, stored: StoredEntries) {
         StoredEntries { table: self.table, ended: self.ended, refused: self.refused } = stored;
+    }
+
+    /// The linked nodes that come first for a group, and so stand in when its replicas drain.
+    pub(super) fn linked_candidates(&self, group: u8, fx: &Effects) -> Vec<NodeKey> {
+        let is_linked = |it: &&Candidate| fx.established(it.node, LinkKind::Fast);
+        let mut linked = Vec::from_iter(self.candidates.iter().filter(is_linked));
+        linked.sort_unstable_by_key(|it| (!it.regional, rank(it.node, group.into())));
+        linked.into_iter().take(HOMES).map(|candidate| candidate.node).collect()
     }
 
     /// These nodes may be homes. If they changed, every linked peer is told what it may lack, and

@@ -34,6 +34,10 @@ impl Shard {
         if !held && session.pending.is_none() {
             return self.end_session(no, Settled::Discarded, now);
         }
+        if !held && session.moving.unheard().next().is_some() {
+            // Another owner has not answered, and may have the session.
+            session.moving.change().state.apply(MoveEvent::ServedWithoutRegistry);
+        }
         self.admit_pending(no, held, now);
     }
 

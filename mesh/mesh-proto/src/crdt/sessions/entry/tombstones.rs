@@ -70,6 +70,20 @@ impl<'a> Tombstones<'a> {
 }
 
 impl RegistryEntry {
+    /// The subscriptions that stand for those of `held` filters that have a tombstone too.
+    pub(super) fn standing_beside_tombstones(
+        &self,
+        held: &BTreeMap<String, Vec<SubscriptionEntry>>,
+    ) -> BTreeMap<String, SubscriptionEntry> {
+        let is_buried = |entries: &Vec<SubscriptionEntry>| entries.iter().any(is_tombstone);
+        if !held.values().any(is_buried) {
+            return BTreeMap::new();
+        }
+        let mut standing = self.subscriptions();
+        standing.retain(|filter, _| held.get(filter).is_some_and(is_buried));
+        standing
+    }
+
     /// Adds tombstones for filters that were just removed, and keeps the number of all within its limits.
     #[doc(hidden)]
     pub fn bury(&mut self, claim: Claim, ended: BTreeMap<String, Unsubscribed>, at: UnixMillis) {
@@ -135,6 +149,21 @@ mod tests {
             theirs.bury(other, BTreeMap::new(), UnixMillis(NOW + 2 * KEPT));
             assert_eq!(theirs.subscriptions.iter().count(), usize::from(stands));
         }
+    }
+
+    #[test]
+    fn restating_a_subscription_beside_an_older_tombstone_undoes_no_removal() {
+        let ((mut first, old), (mut second, claim)) = (owned(1), owned(2));
+        first.bury(old, [("a".into(), Unsubscribed::Known)].into(), UnixMillis(NOW));
+        let tombstone = first.subscriptions.iter().next().unwrap().val.clone();
+        let wanted = || [("a".into(), Some(SubscriptionEntry { qos: 1, ..tombstone.clone() }))];
+        second.change_at(claim, wanted().into(), UnixMillis(NOW + 1));
+        second.merge(first).unwrap();
+        let mut third = second.clone();
+        third.unsubscribe("a");
+        second.change(claim, wanted().into());
+        third.merge(second).unwrap();
+        assert!(!third.has_subscriptions());
     }
 
     #[test]
