@@ -28,7 +28,8 @@ pub struct DrainArgs {
     undo: bool,
 }
 
-/// Starts the drain and prints progress until the node is empty or has stopped.
+/// Starts the drain and prints progress until the node is empty or has stopped. With `--json` it prints
+/// only the last state.
 ///
 /// # Errors
 /// The node does not answer, refuses, or cannot hand over all that it holds.
@@ -39,7 +40,7 @@ pub(super) fn run(args: &CtlArgs, drain: &DrainArgs) -> Result<(), Failure> {
         DrainArgs { stay: true, .. } => post(args, "/api/v1/drain?stay=true")?,
         DrainArgs { .. } => post(args, PATH)?,
     };
-    if drain.undo || args.is_json() {
+    if drain.undo {
         let text = match (args.is_json(), &begun["draining"]) {
             (true, _) => format!("{begun}\n"),
             (false, Value::Bool(false)) => "the node takes clients\n".to_owned(),
@@ -48,6 +49,17 @@ pub(super) fn run(args: &CtlArgs, drain: &DrainArgs) -> Result<(), Failure> {
         print_ignoring_closed_pipe(&text);
         return Ok(());
     }
+    let say = |text: &str| {
+        if !args.is_json() {
+            print_ignoring_closed_pipe(text);
+        }
+    };
+    let end = |last: &Value, failure: &str| {
+        if args.is_json() {
+            print_ignoring_closed_pipe(&format!("{last}\n"));
+        }
+        outcome(last, failure)
+    };
     let (mut last, mut said) = (begun, String::new());
     let (mut progress, mut unanswered) = (Progress::new(instant()), 0);
     loop {
@@ -55,14 +67,14 @@ pub(super) fn run(args: &CtlArgs, drain: &DrainArgs) -> Result<(), Failure> {
             Ok(answer) => (last, unanswered) = (answer, 0),
             // Without --stay the node stops, and so no longer responds.
             Err(_) if last["empty"] == true || unanswered == UNANSWERED_MAX => {
-                print_ignoring_closed_pipe("the node has stopped\n");
-                return outcome(&last, "the node was not empty; its disk keeps");
+                say("the node has stopped\n");
+                return end(&last, "the node was not empty; its disk keeps");
             }
             Err(_) => unanswered += 1,
         }
         let line = line(&last);
         if line != said {
-            print_ignoring_closed_pipe(&line);
+            say(&line);
             said = line;
         }
         let has_failed = match last["held"]["total"].as_u64() {
@@ -71,7 +83,7 @@ pub(super) fn run(args: &CtlArgs, drain: &DrainArgs) -> Result<(), Failure> {
             None => last["alone"] == true,
         };
         if drain.stay && (last["empty"] == true || has_failed) {
-            return outcome(&last, "the node is not empty; it goes on draining, and holds");
+            return end(&last, "the node is not empty; it goes on draining, and holds");
         }
         wait();
     }
