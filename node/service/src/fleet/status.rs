@@ -20,7 +20,7 @@ use super::{Fleet, FleetError, Host, certificates};
 use crate::admin::metrics::Families;
 
 /// The kinds of alarm that a node raises about itself.
-const KINDS: [&str; 12] = [
+const KINDS: [&str; 13] = [
     "backlog",
     "certificate",
     "config",
@@ -32,6 +32,7 @@ const KINDS: [&str; 12] = [
     "region",
     "settings",
     "storage",
+    "twin",
     "warning",
 ];
 
