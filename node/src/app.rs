@@ -327,6 +327,7 @@ impl Node {
                     let issuers = config.settings.issuers.iter().filter(|_| config.mesh.is_on());
                     Hub::new(settings::hub(&config, count), core, shared)
                         .with_file_host(file_host)
+                        .awaiting_routes()
                         .with_issuers(issuers.map(|it| it.key()).collect())
                         .with_reports(Box::new(move || dead_letters.total()))
                 })

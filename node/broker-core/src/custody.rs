@@ -30,10 +30,12 @@ pub enum Part {
     Shadows,
     /// Originals of files.
     Files,
+    /// Messages that were accepted before the node knew its mesh's routes.
+    Unrouted,
 }
 
 impl Part {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Queued,
         Self::Forwarded,
         Self::Outbox,
@@ -43,6 +45,7 @@ impl Part {
         Self::Wills,
         Self::Shadows,
         Self::Files,
+        Self::Unrouted,
     ];
 
     /// Its name in the API and in metrics.
@@ -58,6 +61,7 @@ impl Part {
             Self::Wills => "wills",
             Self::Shadows => "shadow_and_job_changes",
             Self::Files => "original_files",
+            Self::Unrouted => "unrouted_messages",
         }
     }
 }

@@ -60,6 +60,7 @@ pub mod sys_topic;
 pub mod things;
 pub mod topic_policy;
 mod topics;
+mod unrouted;
 pub mod warnings;
 pub mod wills;
 mod work_queues;

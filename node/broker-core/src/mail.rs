@@ -26,6 +26,8 @@ pub enum ToShard {
     QueuesChanged,
     /// Go on claiming the sessions that this node owned with an earlier disk.
     ClaimOwnSessions,
+    /// The node has its mesh's routes: forward what was accepted without them.
+    RoutesKnown,
     /// A work queue's message for a worker.
     Offer(Box<verge_queues::Offer>),
     /// A step of shadows and jobs, for the first shard.
@@ -49,6 +51,7 @@ impl ToShard {
             }
             Self::QueuesChanged
             | Self::ClaimOwnSessions
+            | Self::RoutesKnown
             | Self::Offer(_)
             | Self::Things(_)
             | Self::Answer(..)

@@ -7,6 +7,9 @@ use parking_lot::RwLock;
 use verge_model::clock_skips::ClockSkips;
 use verge_model::limits::HLC_AHEAD_MAX;
 use verge_model::{NodeKey, Now, UnixMillis};
+use verge_mqtt_proto::session::Entry;
+
+use crate::extension::queue::QueueSettings;
 
 /// The offset, in milliseconds, beyond which a node logs a warning. It is above any path's delay,
 /// which the estimate includes.
@@ -95,6 +98,18 @@ impl PeerClocks {
             if u128::from(offset.unsigned_abs()) > HLC_AHEAD_MAX.as_millis() {
                 time.0 = time.0.saturating_add_signed(offset.saturating_neg());
             }
+        }
+    }
+}
+
+impl crate::shared::NodeShared {
+    /// Whether an entry has outlived `queue.age_max`, also by the clock of the node that accepted it.
+    #[inline]
+    pub(crate) fn is_too_old(&self, queues: QueueSettings, entry: &Entry, now: Now) -> bool {
+        self.own_clock.is_too_old(queues, entry, now) && {
+            let mut deadline = queues.age_max.map(|age| entry.message.stamp.wall() + age);
+            self.peer_clocks.translate(&mut deadline, entry.message.id.node, now);
+            deadline <= Some(now.wall)
         }
     }
 }

@@ -14,6 +14,7 @@ mod announce;
 mod collect;
 mod late;
 mod retained;
+mod unrouted;
 mod v2x;
 
 use std::sync::Arc;
@@ -42,6 +43,7 @@ use crate::shard::api::{Delivery, ShardIndex};
 use crate::shared::NodeShared;
 use crate::topic_policy::{RuleOutcome, Scope};
 use crate::topics::{Topic, Topics};
+use crate::unrouted::UnroutedLog;
 
 /// How often nodes without a member of a group pass a message of it on. Members have moved further
 /// every time; two nodes that each think so of the other must come to an end.
@@ -113,6 +115,8 @@ pub struct Planner {
     attachment: Option<Box<v2x::Attachment>>,
     /// What it lately accepted, if that is kept.
     pub(crate) recent: Option<Box<Recent>>,
+    /// Only a shard in a mesh has one.
+    pub(crate) unrouted: Option<Box<UnroutedLog>>,
 }
 
 impl Planner {
@@ -127,6 +131,7 @@ impl Planner {
             collector: <_>::default(),
             attachment: None,
             recent: None,
+            unrouted: None,
         }
     }
 
@@ -260,15 +265,21 @@ impl Planner {
         let mut plan = self.plan_matches(&topic.matches, message, served, now, batch);
         plan.stored |= stored;
         if message.retain && !stored && message.properties.writer().is_some() {
-            self.follow_with_kept(message, now, batch, &mut plan);
+            self.follow_with_kept(message, |_| true, now, batch, &mut plan);
         }
-        if self.keeps(topic, message.qos) {
-            plan.stored |= self.keep_recent(topic, message, extent, now, batch);
-        }
-        let matches = &topic.matches;
-        if topic.rules.scope != Scope::Node && (message.retain || !matches.remotes.is_empty()) {
-            self.forward(matches, message, extent, batch, &mut plan);
-            self.spread_retained(matches, message, extent, batch, &mut plan);
+        if self.defers(topic, message.qos) && self.defer(topic, message, extent, batch) {
+            plan.stored = true;
+            // It is too early to say that nobody wants it.
+            plan.recipients += 1;
+        } else {
+            if self.keeps(topic, message.qos) {
+                plan.stored |= self.keep_recent(topic, message, extent, now, batch);
+            }
+            let matches = &topic.matches;
+            if topic.rules.scope != Scope::Node && (message.retain || !matches.remotes.is_empty()) {
+                self.forward(matches, message, extent, batch, &mut plan);
+                self.spread_retained(matches, message, extent, batch, &mut plan);
+            }
         }
         self.uplink(&topic.rules, message, now, batch, &mut plan);
         if topic.interest == Interest::Stores {

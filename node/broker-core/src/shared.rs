@@ -95,6 +95,7 @@ pub struct NodeShared {
     pub(crate) peer_clocks: PeerClocks,
     pub(crate) custody: crate::custody::Custody,
     pub(crate) catch_up: crate::catch_up::SharedCatchUp,
+    pub(crate) unrouted: crate::unrouted::Unrouted,
     pub(crate) own_clock: Arc<OwnClock>,
     /// Class, scope, promise and uplink by topic.
     pub rules: TopicRules,
@@ -175,6 +176,7 @@ impl NodeShared {
             peer_clocks: PeerClocks::default(),
             custody: <_>::default(),
             catch_up: <_>::default(),
+            unrouted: <_>::default(),
             rules,
             sql: Engine::default(),
             spans: Arc::default(),

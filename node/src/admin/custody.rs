@@ -42,7 +42,7 @@ pub(super) struct HeldAnswer {
     total: u64,
     /// Sessions, their messages, and each other kind of data that only this node has.
     parts: BTreeMap<&'static str, u64>,
-    /// The first ten nodes for which the forward logs have messages.
+    /// The first ten nodes for which the forward logs have messages, or whose absence keeps queues in transfer.
     waits_for: Vec<String>,
 }
 
@@ -79,7 +79,14 @@ impl Remainder {
 
     pub(super) fn answer(&self, admin: &Admin) -> HeldAnswer {
         let mesh = admin.mesh.load();
-        let peers = BTreeSet::from_iter(mesh.custody.iter().map(|log| mesh.name_of(log.peer)));
+        let mut peers = BTreeSet::from_iter(mesh.custody.iter().map(|log| mesh.name_of(log.peer)));
+        if self.view.leaving > 0 {
+            // It may hold messages that it has routed to the old place of those sessions.
+            let region = mesh.members.iter().find(|it| it.is_self).map(|it| &it.region);
+            let absent = mesh.members.iter().filter(|it| !it.is_alive() && it.serves_clients());
+            let absent = absent.filter(|member| Some(&member.region) == region);
+            peers.extend(absent.map(|member| member.node_id.clone()));
+        }
         let sessions =
             [("sessions", self.view.sessions), ("queues_in_transfer", self.view.leaving)];
         HeldAnswer {
@@ -143,14 +150,15 @@ pub(super) async fn objection(
     let Loss { held, waiting } = loss.map_err(unreadable)?;
     let Some(held) = held else {
         return Ok(Some(
-            "has not reported here what it holds: ask a regional node that has had a link to it, or use --force"
+            "has not reported here what it holds: ask a regional node that has had a link to it; \
+             if it ran 0.2.0 or earlier, which report nothing, drain it first and use --force"
                 .to_owned(),
         ));
     };
     let there = (held.total() > 0).then(|| format!("last reported that it holds {held}"));
     let here = (waiting > 0).then(|| format!("has {waiting} messages waiting for it here"));
     let call = Call::new(&Method::GET, format!("/api/v1/members/{name}/waiting"));
-    let (answers, _) = admin
+    let (answers, unanswered) = admin
         .gather_from::<Waiting>(|it| it.is_alive() && it.serves_clients(), &call, GATHER_TIMEOUT)
         .await;
     let elsewhere = answers
@@ -158,7 +166,12 @@ pub(super) async fn objection(
         .filter(|(_, it)| it.messages > 0)
         .take(PEERS_NAMED)
         .map(|(at, it)| format!("has {} messages waiting for it at {at}", it.messages));
-    let causes = Vec::from_iter(there.into_iter().chain(here).chain(elsewhere)).join(", and ");
+    let silent = Vec::from_iter(unanswered.iter().take(PEERS_NAMED).map(|it| it.node_id.as_str()));
+    let silent = (!silent.is_empty()).then(|| {
+        format!("may have messages waiting for it at {}, which did not answer", silent.join(", "))
+    });
+    let causes = there.into_iter().chain(here).chain(elsewhere).chain(silent);
+    let causes = Vec::from_iter(causes).join(", and ");
     Ok((!causes.is_empty())
         .then(|| format!("{causes}: start and drain it, or give them up with --force")))
 }
@@ -196,8 +209,11 @@ pub(super) fn warnings(admin: &Admin) -> impl Iterator<Item = String> {
         "storage: the write-ahead log was damaged; check the disk, then remove the folder `damaged` from the data directory".to_owned()
     });
     let twins = admin.shared.disk_copies().twins.into_iter().take(PEERS_NAMED).map(|node| {
-format!("twin: two nodes run as {node}, as from copies of one disk; stop one, drain the other and give it a name of its own")
-});
+        format!(
+            "twin: two nodes run as {node}, as from copies of one disk; stop one, drain the other \
+             and give it a name of its own"
+        )
+    });
     let realms =
         admin.shared.realms.half_full().into_iter().take(PEERS_NAMED).map(|realm| {
             format!("queue: the queues of realm {realm:?} have reached half their quota")

@@ -64,7 +64,7 @@ impl Node {
     fn restart_if_copied(&self) {
         let Some(original) = self.shared.disk_copies().original else { return };
         tracing::error!(
-            "peers know another start of this data directory: it is a copy or an old snapshot, and the node restarts with a new log id"
+            "peers know a later state of this data directory: it is a copy or an old snapshot, and the node restarts with a new log id"
         );
         match super::store::mark_copied(self.shared.store(), original) {
             Ok(()) => self.fleet.managed().restart(),
@@ -136,7 +136,7 @@ impl Node {
         if !self.fleet.managed().is_restarting() {
             systemd::stopping();
         }
-        if self.config.mesh.is_on() {
+        if self.config.mesh.is_on() && self.shared.disk_copies().original.is_none() {
             self.hand_over(deadline);
         }
         let mut threads = self.threads;

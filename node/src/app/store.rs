@@ -81,9 +81,9 @@ pub(super) fn begin_start(config: &Config, store: &RocksStore) -> Starts {
     }
     // A node with a full disk must start, to be emptied.
     Starts::begin(store, rand::random()).unwrap_or_else(|error| {
-tracing::warn!(%error, "copies of this data directory are not recognised until its next start");
-Starts::default()
-})
+        tracing::warn!(%error, "copies of this directory are not recognised until its next start");
+        Starts::default()
+    })
 }
 
 /// Makes the next [`open`] take a new log id, and an incarnation beyond that of the original.

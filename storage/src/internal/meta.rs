@@ -57,7 +57,11 @@ pub const COPIED: Rows = Rows { prefix: b"is-a-copy", is_data: false };
 /// The steps of the wall clock.
 pub const CLOCK_STEPS: Rows = Rows { prefix: b"clock-steps", is_data: false };
 
-const ALL: [Rows; 19] = [
+/// Messages that were accepted before the node knew its mesh's routes.
+pub const UNROUTED: Rows = Rows { prefix: b"unrouted/", is_data: true };
+
+const ALL: [Rows; 20] = [
+    UNROUTED,
     STARTS,
     COPIED,
     CLOCK_STEPS,

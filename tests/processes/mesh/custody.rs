@@ -3,6 +3,7 @@
 use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 
 use verge_mqtt_proto::QoS::AtLeastOnce;
 use verge_mqtt_proto::ReasonCode;
@@ -61,6 +62,10 @@ fn failed_drain(site: &Site, node: &Node, options: &[&str]) -> String {
         run(site.verge(["ctl", "--admin", &node.admin.to_string(), "drain"]).args(options));
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+fn copy_folder(from: &Path, to: &Path) {
+    assert!(run(std::process::Command::new("cp").arg("-a").args([from, to])).status.success());
 }
 
 fn seen_down(name: &str, by: &Node) {
@@ -241,7 +246,7 @@ fn a_copied_disk_takes_a_new_log_id_and_loses_nothing() {
     let mut reader = subscriber(&r, &a);
     a.terminate();
     let (dir, copy) = (site.path("a.data"), site.path("copy"));
-    assert!(run(std::process::Command::new("cp").arg("-a").args([&dir, &copy])).status.success());
+    copy_folder(&dir, &copy);
     a.start();
     publish(&a, 0..10);
     receive(&mut reader, 0..10);
@@ -256,6 +261,120 @@ fn a_copied_disk_takes_a_new_log_id_and_loses_nothing() {
     b.signal("CONT");
     receive(&mut reader, 10..15);
     assert!(a.log().contains("has taken a new log id"));
+}
+
+#[test]
+fn a_snapshot_of_a_running_node_does_not_replace_its_strict_replica() {
+    let site = Site::new();
+    let [_r, mut a, b] = road(&site, ["session.copies=2", "session.copies_promise=strict"]);
+    let mut car = subscriber(&a, &b);
+    car.disconnect();
+    publish(&a, 0..5);
+    a.signal("STOP");
+    let (dir, snapshot) = (site.path("a.data"), site.path("snapshot"));
+    copy_folder(&dir, &snapshot);
+    a.signal("CONT");
+    publish(&a, 5..30);
+    a.kill();
+    fs::remove_dir_all(&dir).expect("it is the test's");
+    fs::rename(&snapshot, &dir).expect("it is the test's");
+    a.spawn();
+    until("it has a new log id", || a.log().contains("has taken a new log id"));
+    until("it serves", || a.status("/healthz") == Some(200));
+    holds(&a, "session_messages", 30);
+    assert!(car.connect(a.mqtt));
+    receive(&mut car, 0..30);
+}
+
+#[test]
+fn an_emptied_unit_behind_a_cut_keeps_what_it_acknowledges_until_it_knows_the_routes() {
+    let site = Site::new();
+    let [r, mut a, b] = road(&site, []);
+    r.post("/api/v1/queues", &serde_json::json!({"name": "claims", "topic_filter": "t"}));
+    let mut reader = subscriber(&b, &a);
+    a.kill();
+    fs::remove_dir_all(site.path("a.data")).expect("it is the test's");
+    r.signal("STOP");
+    b.signal("STOP");
+    a.start();
+    let mut local = Client::v5("local").with_clean_start();
+    local.connect(a.mqtt);
+    local.subscribe("t", AtLeastOnce);
+    let mut car = Client::v5("car").with_clean_start();
+    car.connect(a.mqtt);
+    for number in 0..20 {
+        car.publish("t", &number.to_string(), AtLeastOnce);
+    }
+    car.settle();
+    receive(&mut local, 0..20);
+    a.kill();
+    a.start();
+    let refused = failed_drain(&site, &a, &["--stay"]);
+    assert!(refused.contains("20 unrouted messages"), "{refused}");
+    a.ctl(["drain", "--undo"]);
+    r.signal("CONT");
+    b.signal("CONT");
+    publish(&a, 20..40);
+    receive(&mut reader, 0..40);
+    holds(&a, "unrouted_messages", 0);
+    let mut worker = Client::v5("worker").with_clean_start();
+    worker.connect(r.mqtt);
+    worker.subscribe("$queue/claims", AtLeastOnce);
+    let mut done = std::collections::BTreeSet::new();
+    while done.len() < 40 {
+        done.insert(worker.next().text().to_owned());
+    }
+}
+
+#[test]
+fn a_new_unit_keeps_messages_for_a_unit_that_is_off() {
+    let site = Site::new();
+    let [r, _a, mut b] = road(&site, []);
+    let mut away = Client::v5("subscriber");
+    away.connect(b.mqtt);
+    // More than one page of routes.
+    for number in 0..40 {
+        away.subscribe(&format!("{number}/{}", "x".repeat(1_000)), AtLeastOnce);
+    }
+    away.subscribe("t", AtLeastOnce);
+    routed(&r, "t", &b);
+    away.disconnect();
+    b.kill();
+    until("it is seen down", || {
+        r.list("members").iter().any(|it| it["node_id"] == "b" && it["state"] == "down")
+    });
+    let mut new = site.mesh_node("new", "rsu", &[&r]).with(["settings.issuers=r"]).started();
+    publish(&new, 0..5);
+    holds(&new, "forward_log_messages", 5);
+    new.kill();
+    new.start();
+    publish(&new, 5..10);
+    b.start();
+    assert!(away.connect(b.mqtt));
+    receive(&mut away, 0..10);
+}
+
+#[test]
+fn a_drain_names_the_absent_node_for_which_its_queues_wait() {
+    let site = Site::new();
+    let [r, a, mut b] = road(&site, []);
+    subscriber(&a, &r).disconnect();
+    b.terminate();
+    seen_down("b", &a);
+    a.post("/api/v1/drain?stay=true", &serde_json::json!({}));
+    until("it is named", || a.get("/api/v1/drain")["held"]["waits_for"][0] == "b");
+}
+
+#[test]
+fn a_drain_that_prints_json_fails_like_any_other() {
+    let site = Site::new();
+    let [r, a, _b] = road(&site, []);
+    subscriber(&r, &a).disconnect();
+    let admin = r.admin.to_string();
+    let output = run(&mut site.verge(["ctl", "--admin", &admin, "--json", "drain", "--stay"]));
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let state: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one object");
+    assert_eq!(state["held"]["parts"]["sessions"], 1);
 }
 
 #[test]
@@ -318,4 +437,72 @@ fn a_subscriber_that_is_catching_up_loses_nothing_to_a_drain() {
     publish(&r, 101..121);
     assert!(slow.connect(b.mqtt));
     receive(&mut slow, 1..121);
+}
+
+#[test]
+fn a_subscriber_that_moves_twice_keeps_what_waits_beyond_its_bound() {
+    let site = Site::new();
+    let settings = ["queue.messages_max=20", "queue.publisher_hold_max=0s", "handover.linger=1s"];
+    let [r, a, b] = road(&site, settings);
+    let mut slow = subscriber(&a, &r);
+    slow.disconnect();
+    assert!(slow.connect(b.mqtt));
+    until("the first move is over", || a.list("sessions").is_empty());
+    publish(&r, 0..1);
+    receive(&mut slow, 0..1);
+    holds(&b, "session_messages", 0);
+    publish(&r, 1..101);
+    holds(&b, "session_messages", 100);
+    slow.vanish();
+    assert!(slow.connect(a.mqtt));
+    receive(&mut slow, 1..101);
+}
+
+#[test]
+fn a_subscriber_whose_unit_has_crashed_gets_more_than_its_bound_from_another_node() {
+    let site = Site::new();
+    let [r, mut a, _b] = road(&site, ["queue.messages_max=20", "queue.publisher_hold_max=0s"]);
+    let mut reader = subscriber(&a, &r);
+    a.kill();
+    publish(&r, 0..100);
+    a.start();
+    holds(&a, "session_messages", 100);
+    assert!(reader.connect(a.mqtt));
+    receive(&mut reader, 0..100);
+}
+
+#[test]
+fn a_node_is_not_forgotten_while_a_third_does_not_say_what_waits_for_it() {
+    let site = Site::new();
+    let [r, mut a, b] = road(&site, []);
+    a.terminate();
+    seen_down("a", &r);
+    b.signal("STOP");
+    let refused = r.ctl_refuses(["forget-node", "a"]);
+    b.signal("CONT");
+    assert!(refused.contains("at b, which did not answer"), "{refused}");
+}
+
+#[test]
+fn a_vehicle_that_reaches_a_replaced_unit_before_its_link_gets_what_waited_for_it() {
+    for has_moved in [false, true] {
+        let site = Site::new();
+        let [r, mut a, b] = road(&site, ["handover.linger=1s", "handover.unreachable_wait=100ms"]);
+        let mut car = subscriber(if has_moved { &b } else { &a }, &r);
+        car.disconnect();
+        assert!(car.connect(a.mqtt));
+        until("no other node has a part of it", || b.list("sessions").is_empty());
+        car.disconnect();
+        pause(millis(500));
+        a.kill();
+        publish(&r, 0..5);
+        fs::remove_dir_all(site.path("a.data")).expect("it is the test's");
+        r.signal("STOP");
+        b.signal("STOP");
+        a.start();
+        assert!(!car.connect_patiently(a.mqtt));
+        r.signal("CONT");
+        b.signal("CONT");
+        receive(&mut car, 0..5);
+    }
 }

@@ -218,6 +218,7 @@ impl World {
                     join: if index == 0 { vec![] } else { vec![addr(0)] },
                     shards: rng.random_range(1..=2),
                     copying: family.copying(),
+                    queue_bound: None,
                     waits: family.waits(),
                     takeover_will: family.takeover_will(),
                     power,

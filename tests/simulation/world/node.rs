@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use verge_broker_core::copies::Copying;
+use verge_broker_core::extension::queue::{QueuePolicy, QueueSettings};
 use verge_broker_core::hub::{Hub, HubConfig};
 use verge_broker_core::internal::{ToHub, ToShard};
 use verge_broker_core::shard::api::{
@@ -82,6 +83,8 @@ pub(crate) struct Node {
     pub(crate) shards: u16,
     /// How well it keeps sessions.
     pub(crate) copying: Copying,
+    /// A small bound for its sessions' queues, which then reject.
+    pub(crate) queue_bound: Option<usize>,
     /// How long it waits for others.
     pub(crate) waits: Waits,
     /// What it does with the Will of a connection that another node takes over.
@@ -227,6 +230,9 @@ impl Node {
         shared.extensions.v2x = verge_broker_core::extension::V2x::new(filters.collect(), 0);
         let shared = shared.with_store(Arc::clone(&store) as Arc<dyn Store>);
         let shared = Arc::new(shared.with_copies(self.copying));
+        if self.queue_bound.is_some() {
+            shared.set_queues(QueueSettings { policy: QueuePolicy::Reject, age_max: None });
+        }
         let settings = Setting::load_all(&*store).expect("memory can be read");
         settings.iter().for_each(|it| shared.apply_queue_setting(it));
         self.things.iter_mut().for_each(|it| it.start(&shared, &settings));
@@ -275,7 +281,7 @@ impl Node {
             core.add_route(filter.shared_text(), now);
         }
         let config = HubConfig { shards: self.shards, promise: self.power.promise() };
-        let mut hub = Hub::new(config, core, Arc::clone(&shared));
+        let mut hub = Hub::new(config, core, Arc::clone(&shared)).awaiting_routes();
         if let Some(files) = &mut self.files {
             hub = hub.with_file_host(files.start(self.id.key(), self.role));
         }
@@ -329,7 +335,7 @@ impl Node {
             session_expiry_secs_max: None,
             v3_session_expiry_secs: None,
             park_after: Duration::from_millis(100),
-            queue_messages_max: 10_000,
+            queue_messages_max: self.queue_bound.unwrap_or(10_000),
             queue_bytes_max: 16 * 1024 * 1024,
             output_bytes_high: 4 * 1024,
             promise: self.power.promise(),

@@ -32,6 +32,9 @@ impl MeshCore {
                 self.take_new_disk_step(peer, step, now.mono);
                 Ok(())
             }
+            Ok(Some(LinkFrame::AbsentRoutes(body))) => {
+                self.take_absent_routes(peer, &body, now.mono).map_err(|error| error.to_string())
+            }
             Ok(Some(LinkFrame::Channel { number, body })) => {
                 return self.take_on_channel(peer, number, body);
             }

@@ -112,10 +112,14 @@ impl MeshCore {
                 return;
             }
         };
+        let is_copy = self.is_copy(key, &hello);
+        if is_copy {
+            self.close_other_links(key, kind, now);
+        }
         let accepted = hello
             .validate(&self.own, self.version_max)
             .and_then(|()| if self.settings.is_revoked(key) { Err(REVOKED.into()) } else { Ok(()) })
-            .and_then(|()| if verdict == Verdict::Copy { Err(COPIED.into()) } else { Ok(()) })
+            .and_then(|()| if is_copy { Err(COPIED.into()) } else { Ok(()) })
             .and_then(|()| self.membership.check(peer, &hello.info))
             .and_then(|()| self.grants().admit(&hello.info).map_err(|it| it.to_string()))
             .and_then(|()| self.check_life(key, kind, &hello.info, now));
@@ -132,6 +136,18 @@ impl MeshCore {
         self.note_features(&hello.info, features);
         self.establish(key, kind, hello, now);
         self.settle();
+    }
+
+    /// A copy hands no outdated session over, also not to peers that could not tell that it is one.
+    fn close_other_links(&mut self, peer: NodeKey, kind: LinkKind, now: Now) {
+        for name in Vec::from_iter(self.greeted.values().map(|info| info.node_id.clone())) {
+            for other in LinkKind::ALL {
+                if (name.key(), other) != (peer, kind) && self.fx.established(name.key(), other) {
+                    self.end_link(name.key(), other, now);
+                    self.refuse(name.clone(), other, COPIED.to_owned());
+                }
+            }
+        }
     }
 
     /// The link is gone.
@@ -244,6 +260,7 @@ impl MeshCore {
             self.replicas.peer_up(peer);
             self.own_routes.peer_up(peer, routes);
             self.flushes.peer_up(peer);
+            self.ask_source_again(peer);
             let keepers = |client: &_| super::keepers(&self.registry, client);
             self.wills.peer_up(peer, keepers, &mut self.fx);
             if !told {

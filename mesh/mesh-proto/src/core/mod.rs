@@ -21,6 +21,7 @@ mod clocks;
 mod commands;
 mod copies;
 mod features;
+mod first_routes;
 mod forget;
 mod frames;
 mod grants;
@@ -88,6 +89,7 @@ pub struct MeshCore {
     wall_clocks: WallClocks,
     settings: Settings,
     new_disks: new_disk::NewDisks,
+    sources: first_routes::Sources,
     starts: starts::Starts,
     reviewed: grants::Reviewed,
     /// From when a member that was not heard of since the start is taken to be away.
@@ -201,6 +203,7 @@ impl MeshCore {
             counters: Counters::default(),
             settings: Settings::default(),
             new_disks: <_>::default(),
+            sources: <_>::default(),
             starts: <_>::default(),
             reviewed: <_>::default(),
             twins: BTreeMap::new(),

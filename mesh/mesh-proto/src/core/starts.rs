@@ -4,19 +4,23 @@
 //! Each start therefore draws a random number, which peers store and return in their handshakes. A node
 //! that is told of a start that it has not had is a copy, and links to nobody before it has a new log id.
 //! A directory that was only moved is none.
+//!
+//! A snapshot of a running node has that node's last start. It loses what a power failure would, unless
+//! a backup node has synced changes that it lacks: then it is a copy too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use verge_model::{Incarnation, Millis, NodeId, NodeKey};
+use verge_model::{Class, Incarnation, Millis, NodeId, NodeKey};
 use verge_storage::internal::meta::STARTS;
 use verge_storage::key::{KeyBuf, KeyRange};
 use verge_storage::{Batch, Family, Op, Store, StoreError};
 
 use super::MeshCore;
 use crate::limits::{LOGS_PER_ORIGIN_MAX, MEMBERS_MAX};
+use crate::wire::Hello;
 
 /// How many of its own starts a directory remembers.
 const HISTORY_MAX: usize = 256;
@@ -65,6 +69,8 @@ pub struct Starts {
     /// Peers whose last handshake named a start that is not stored.
     unconfirmed: BTreeMap<NodeKey, Start>,
     original: Option<Incarnation>,
+    /// The backup node of the last incarnation, if all that it was sent was synced.
+    replica: Option<NodeKey>,
     twins: BTreeMap<NodeId, Millis>,
 }
 
@@ -172,6 +178,22 @@ impl MeshCore {
     #[doc(hidden)]
     pub fn compare_starts(&mut self, starts: Starts) {
         self.starts = starts;
+    }
+
+    /// Names the backup node whose replica cannot be ahead of this node's disk, or says that there is none.
+    #[doc(hidden)]
+    pub fn compare_with_replica(&mut self, backup: Option<NodeKey>) {
+        self.starts.replica = backup;
+    }
+
+    /// Whether this directory is known to be a copy, now that a peer has greeted.
+    pub(super) fn is_copy(&mut self, peer: NodeKey, hello: &Hello) -> bool {
+        if self.starts.replica == Some(peer)
+            && self.senders.has_lost(peer, Class::Copies, &hello.received)
+        {
+            self.starts.original = self.starts.original.max(Some(hello.known_incarnation));
+        }
+        self.starts.original.is_some()
     }
 
     #[doc(hidden)]

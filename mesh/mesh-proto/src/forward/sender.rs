@@ -118,6 +118,14 @@ impl Senders {
         greeted_in.replace(life) != Some(life) && (row < *acked || numbering.number(row) != taken)
     }
 
+    /// Whether a peer has taken rows that this node's disk does not have.
+    pub(crate) fn has_lost(&mut self, peer: NodeKey, class: Class, received: &[Received]) -> bool {
+        let taken = self.taken(class, received);
+        let Window { numbering, acked, .. } = self.window(peer, class);
+        let row = numbering.row(taken);
+        row >= *acked && numbering.number(row) != taken
+    }
+
     /// The link that carries `class` is up, and the peer greeted with what it has. `false`: it has
     /// more than was ever sent, so this log is not the one it took from.
     pub(crate) fn peer_up(

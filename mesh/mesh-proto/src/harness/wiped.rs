@@ -6,6 +6,7 @@ use verge_storage::Store as _;
 
 use super::scenarios::settled;
 use super::world::World;
+use crate::LinkKind;
 
 #[test]
 fn a_wiped_receiver_and_a_wiped_sender_go_on() {
@@ -47,4 +48,31 @@ fn a_node_that_lost_its_boot_counter_is_told_and_comes_back() {
     world.run(1_000);
     world.run_until(60_000, World::all_up);
     assert!(world.nodes[1].told.contains(&format!("disk behind {}", first + 3)));
+}
+
+#[test]
+fn a_wiped_node_gets_the_routes_of_an_absent_one_although_a_link_breaks() {
+    let mut world = settled(3, 10);
+    world.want(2, "cmd/#");
+    world.run(1_000);
+    world.crash(2);
+    world.wipe(1);
+    world.with(0, |core, _| core.claim_own_sessions());
+    world.restart_in(1, 30_000);
+    world.run(40_000);
+    let fetch = |world: &mut World| {
+        let mut is_done = false;
+        world.with(1, |core, _| is_done = core.fetch_routes());
+        is_done
+    };
+    // The absent node is introduced by the news that it is down, which the world takes only of one that is up.
+    let absent = world.core(0).info(world.key(2)).unwrap().clone();
+    world.nodes[1].up.insert(absent.node_id.clone(), absent.clone());
+    assert!(!fetch(&mut world));
+    world.drop_link(0, 1, LinkKind::Fast);
+    world.run(10_000);
+    assert!(fetch(&mut world));
+    assert!(world.nodes[1].remote[&world.key(2)].contains("cmd/#"));
+    assert_eq!(world.core(1).info(absent.key()), Some(&absent));
+    assert!(!world.nodes[1].up.contains_key(&absent.node_id));
 }

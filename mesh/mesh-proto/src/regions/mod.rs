@@ -138,6 +138,14 @@ impl Regions {
         self.known.contains(&key)
     }
 
+    /// Whether a node has told all that it has to tell of regions. `None` if it has not begun.
+    pub(crate) fn has_heard(&self, info: &NodeInfo) -> Option<bool> {
+        if self.told_of_by(info).is_none() {
+            return Some(true);
+        }
+        self.replicas.head(info.key()).map(|_| self.replicas.is_whole(info.key()))
+    }
+
     /// By whom a region is reached.
     pub(crate) fn ways(&self) -> &Ways {
         &self.ways

@@ -10,6 +10,7 @@ const WARNINGS: u8 = 41;
 const GRANT: u8 = 42;
 const CHANNEL: u8 = 48;
 const NEW_DISK: u8 = 49;
+const ABSENT_ROUTES: u8 = 50;
 
 /// A step of the exchange in `core/new_disk.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub(crate) enum LinkFrame<B = Bytes> {
     /// The sender's grant, as a setting.
     Grant(B),
     NewDisk(NewDiskStep),
+    /// The exchange in `core/first_routes.rs`.
+    AbsentRoutes(B),
     /// A frame of the [`Channel`](crate::Channel) with this number.
     Channel {
         number: u8,
@@ -50,6 +53,7 @@ impl<B: AsRef<[u8]>> LinkFrame<B> {
             Self::WallClock(body) => (&[WALL_CLOCK], body),
             Self::Warnings(body) => (&[WARNINGS], body),
             Self::Grant(body) => (&[GRANT], body),
+            Self::AbsentRoutes(body) => (&[ABSENT_ROUTES], body),
             Self::Channel { number, body } => (&[CHANNEL, *number], body),
         };
         [head, body.as_ref()].concat().into()
@@ -66,6 +70,7 @@ impl LinkFrame {
             [NEW_DISK, step, ..] => {
                 NewDiskStep::ALL.get(usize::from(step)).copied().map(Self::NewDisk)
             }
+            [ABSENT_ROUTES, ..] => Some(Self::AbsentRoutes(bytes.slice(1..))),
             [GRANT, ..] => Some(Self::Grant(bytes.slice(1..))),
             [CHANNEL, number, ..] => Some(Self::Channel { number, body: bytes.slice(2..) }),
             _ => Frame::decode(bytes)?.map(Self::Released),

@@ -39,6 +39,8 @@ pub fn outdated_sessions(store: &dyn Store, is_strict: bool) -> Result<Option<Ba
     for family in OF_SESSIONS {
         batch.push(Op::DeletePrefix { family, prefix: KeyBuf::new() });
     }
+    // Peers send again what was stored for those sessions and not acknowledged yet.
+    batch.push(Op::DeletePrefix { family: Family::LinkIn, prefix: KeyBuf::new() });
     batch.trim(log, waiting.next - 1);
     store_buddy(None, &mut batch);
     Ok(Some(batch))

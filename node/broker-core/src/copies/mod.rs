@@ -147,6 +147,16 @@ impl Copies {
         batch.ops().iter().for_each(|op| writer.op(op));
         append(buddy, writer, batch);
     }
+
+    /// The level of a mirrored batch. Under `strict` a change is synced before its replica gets it, so a
+    /// replica that is ahead of its node proves that the disk was rolled back.
+    #[inline]
+    pub(crate) fn promise(&self, batch: &Batch, least: Promise) -> Promise {
+        let is_change = |op: &Op| {
+            matches!(op, Op::Append { log: LogKey::Forward { class: Class::Copies, .. }, .. })
+        };
+        if self.is_strict() && batch.ops().iter().any(is_change) { Promise::Synced } else { least }
+    }
 }
 
 /// Appends what was written to the log for the buddy.
@@ -183,11 +193,6 @@ impl Elsewhere {
             }
         }
         this
-    }
-
-    /// The level of the commit. A node overwrites its replica after a power failure, so it must keep what was acknowledged.
-    pub(crate) fn promise(&self, least: Promise) -> Promise {
-        if self.sessions && least > Promise::Memory { Promise::Synced } else { least }
     }
 
     /// Whether all is said with the commit.

@@ -15,8 +15,13 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 /// Nodes to which sessions have moved get this long to ask for their segments.
 const ROUNDS_MIN: u32 = 5;
 
+/// How long after meeting its mesh a node waits for the last routes. Those that come later are backfilled.
+const ROUTES_WITHIN: Duration = Duration::from_secs(20);
+
 #[derive(Debug, Default)]
 pub(super) struct Progress {
+    /// Until when routes are awaited, once the members have been met.
+    routes_until: Option<Millis>,
     issuers: Vec<NodeKey>,
     state: CatchUp,
     ask_at: Millis,
@@ -49,6 +54,34 @@ impl Hub {
         }
         *self.shared.catch_up.write() = self.progress.state;
         self
+    }
+
+    /// The same hub, whose node [keeps its messages](crate::unrouted) until it knows its mesh's routes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaiting_routes(self) -> Self {
+        if self.core.is_joining() || self.shared.unrouted.messages() > 0 {
+            self.shared.unrouted.await_routes();
+        }
+        self
+    }
+
+    #[cold]
+    pub(super) fn review_routes(&mut self, now: Now) {
+        if !self.core.has_met_mesh() || self.core.awaits_own_sessions() {
+            self.progress.routes_until = None;
+            return;
+        }
+        let until = *self.progress.routes_until.get_or_insert(now.mono + ROUTES_WITHIN);
+        let has_routes = self.core.fetch_routes();
+        // The router must have them before any shard is told.
+        self.drain(now);
+        if (has_routes || until <= now.mono) && self.shared.unrouted.release() {
+            let messages = self.shared.unrouted.messages();
+            tracing::info!(messages, "forwarding what was accepted before the routes were known");
+            let tell = |to| HubAction::Mail(ShardIndex(to), ToShard::RoutesKnown);
+            self.outputs.extend((0..self.config.shards).map(tell));
+        }
     }
 
     /// All settings that [`Self::poll_setting`] has returned are in force.

@@ -137,6 +137,7 @@ impl Hub {
             // It was told all in an earlier incarnation; what it has not taken is in its log.
             self.buddy.stage = Stage::Whole(buddy, 0);
             self.buddy.told.insert(buddy);
+            self.core.compare_with_replica(self.shared.copies.is_strict().then_some(buddy));
             if let Ok(Some((stored, _))) = copies::stored_buddy(self.shared.store()) {
                 self.buddy.disk = stored.log_id;
             }
@@ -205,6 +206,7 @@ impl Hub {
         if place.last - place.acked > BEHIND_MAX {
             tracing::warn!(peer = %buddy, "no backup node holds session replicas now");
             self.shared.copies.set_buddy(None);
+            self.core.compare_with_replica(None);
             self.buddy.stage = Stage::Nobody;
             copies::store_buddy(None, &mut self.batch);
             self.batch.trim(LogKey::Forward { peer: buddy, class: Class::Copies }, place.last);
@@ -251,6 +253,8 @@ impl Hub {
             self.buddy.told.remove(&old);
         }
         tracing::info!(peer = %buddy, "the backup node changed");
+        // From now on this node may acknowledge what the earlier replica lacks.
+        self.core.compare_with_replica(None);
         self.tell_nothing(buddy);
         self.buddy.disk = self.disk_of(buddy);
         self.store_buddy(buddy, false);

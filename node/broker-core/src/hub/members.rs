@@ -85,6 +85,8 @@ impl Hub {
     pub(super) fn refresh_peers(&self) {
         let own = self.core.own().key();
         let members = self.core.members();
+        // Before a shard can choose a new member.
+        self.review_bounds(members.iter().map(|member| member.node_id.key()));
         // Only who says how it serves can be offered a session.
         let takes = |info: &NodeInfo| {
             let member = members.iter().find(|member| member.node_id == info.node_id);

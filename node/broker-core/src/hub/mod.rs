@@ -534,6 +534,9 @@ impl Hub {
             self.with_components(now, Components::handle_timeout);
             self.drain(now);
         }
+        if self.shared.unrouted.lacks_routes() {
+            self.review_routes(now);
+        }
         self.restate(now);
         let is_open = !self.batch.is_empty() || !self.durable.is_empty();
         if is_open && !self.may_gather(now.mono) {
@@ -541,9 +544,9 @@ impl Hub {
             self.next_ticket += 1;
             if self.shared.copies.is_strict() {
                 self.durable.elsewhere = Elsewhere::of(&self.batch);
-                self.promise = self.durable.elsewhere.promise(self.promise);
             }
             self.shared.copies.mirror(&mut self.batch);
+            self.promise = self.shared.copies.promise(&self.batch, self.promise);
             let durable = std::mem::take(&mut self.durable);
             self.live_waits(&durable);
             self.waiting.push_back((ticket, durable));

@@ -42,7 +42,7 @@ struct Report {
 /// What decommissioning a node would lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Loss {
-    /// What it held by its last report. `None` if it reports only to regional nodes, or never had a link here.
+    /// What it held by its last report. `None` if it has sent none here, or one without counts.
     pub held: Option<Holdings>,
     /// Messages that wait here for its subscribers.
     pub waiting: u64,
@@ -96,6 +96,8 @@ impl Hub {
     #[doc(hidden)]
     pub fn holdings(&self) -> Result<Holdings, StoreError> {
         let (shared, mut held) = (&*self.shared, self.components.holdings(&self.shared));
+        // Before the forward logs, to which these move.
+        held[Part::Unrouted] = shared.unrouted.messages();
         for log in shared.store().logs()? {
             let part = match log {
                 LogKey::Forward { class: Class::Copies, .. } => continue,
@@ -120,7 +122,7 @@ impl Hub {
         self.reports.given_up
     }
 
-    /// What decommissioning a node would lose. One of an earlier release has reported nothing.
+    /// What decommissioning a node would lose.
     #[doc(hidden)]
     pub fn loss_with(&self, node: NodeKey) -> Result<Loss, StoreError> {
         let logs = self.core.held_for_peers().into_iter().filter(|log| log.peer == node);
@@ -141,9 +143,11 @@ impl Hub {
 
     fn last_report(&self, node: NodeKey) -> Result<Option<Holdings>, StoreError> {
         let row = self.shared.store().get(Family::Meta, &key_of(node))?;
-        Ok(row.map_or(self.core.info(node).map(|_| Holdings::default()), |row| {
-            postcard::from_bytes::<Report>(&row).ok()?.held
-        }))
+        if self.core.info(node).is_some_and(|info| !info.serves_clients()) {
+            // The cloud tier holds nothing for nodes.
+            return Ok(Some(Holdings::default()));
+        }
+        Ok(row.and_then(|row| postcard::from_bytes::<Report>(&row).ok()?.held))
     }
 
     pub(super) fn give_up_holdings(&mut self, node: NodeKey) {
@@ -197,6 +201,17 @@ impl Hub {
             Err(error) => tracing::debug!(%error, "what the node holds was not counted"),
         }
         self.send_reports();
+        self.review_bounds(self.shared.peers().iter().copied());
+        let custody = &self.shared.custody;
+        *custody.copies.write() = self.core.disk_copies(now.mono);
+        *custody.soon_forgotten.write() = self.core.soon_forgotten(now.mono);
+    }
+
+    /// Notes which of these peers have a smaller bound, so that a drain passes them over.
+    pub(super) fn review_bounds(&self, peers: impl Iterator<Item = NodeKey>) {
+        if self.reports.dead_letters.is_none() {
+            return;
+        }
         let (own, custody) = (self.core.own().role, &self.shared.custody);
         let is_smaller =
             |peer: &NodeKey| match self.reports.linked.get(peer).and_then(|it| it.bound) {
@@ -205,9 +220,7 @@ impl Hub {
                     own == Role::Regional && self.core.info(*peer).is_none_or(|it| it.role != own)
                 }
             };
-        *custody.smaller.write() = self.shared.peers().iter().copied().filter(is_smaller).collect();
-        *custody.copies.write() = self.core.disk_copies(now.mono);
-        *custody.soon_forgotten.write() = self.core.soon_forgotten(now.mono);
+        *custody.smaller.write() = peers.filter(is_smaller).collect();
     }
 
     pub(super) fn send_last_report(&mut self) {

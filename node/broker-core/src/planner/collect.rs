@@ -50,6 +50,20 @@ impl Collector {
         self.requests.push((message.id, request, None));
     }
 
+    /// Collects a message that was acknowledged earlier, so that a full queue which rejects must keep it.
+    pub(crate) fn collect_acknowledged(
+        &mut self,
+        message: &Message,
+        queues: &[Arc<Declared>],
+        shared: &NodeShared,
+        now: Now,
+        batch: &mut Batch,
+        plan: &mut Plan,
+    ) {
+        self.admitted = Some(message.id);
+        self.collect((message, queues), (shared, now), batch, plan);
+    }
+
     #[inline(never)]
     pub(crate) fn collect(
         &mut self,

@@ -17,6 +17,7 @@ use crate::shard::api::ShardConfig;
 use crate::shared::NodeShared;
 use crate::topic_policy::Scope;
 use crate::topics::Topic;
+use crate::unrouted::UnroutedLog;
 
 impl Planner {
     /// The planner of a shard: in a mesh it keeps what it lately accepted.
@@ -25,7 +26,11 @@ impl Planner {
         let window = LateWindow { age_max, bytes_max: bytes_max / usize::from(config.count) };
         let keeps = config.mesh && !age_max.is_zero() && bytes_max > 0;
         let recent = keeps.then(|| Box::new(Recent::new(window, shared)));
-        Self { recent, ..Self::new(Arc::clone(shared)) }
+        let unrouted = config.mesh.then(|| {
+            let (shard, shards) = (config.index.0, config.count);
+            Box::new(UnroutedLog::restore(shard, shards, shared.store(), &shared.unrouted))
+        });
+        Self { recent, unrouted, ..Self::new(Arc::clone(shared)) }
     }
 
     /// Whether such a message is kept for routes that come late.

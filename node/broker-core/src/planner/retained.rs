@@ -119,6 +119,7 @@ impl Planner {
     pub(super) fn follow_with_kept(
         &mut self,
         older: &Message,
+        is_due: impl Fn(SessionNo) -> bool,
         now: Now,
         batch: &mut Batch,
         plan: &mut Plan,
@@ -127,7 +128,7 @@ impl Planner {
             self.shared.retained.get(older.topic.as_str()).filter(|it| it.stamp > older.stamp)
         {
             let message = kept.restatement(&older.topic, older.qos, &self.shared, now.wall);
-            let restated = self.plan_restated(&message, &kept, |_| true, now, batch);
+            let restated = self.plan_restated(&message, &kept, is_due, now, batch);
             plan.stored |= restated.stored;
             plan.deliveries.extend(restated.deliveries);
         }

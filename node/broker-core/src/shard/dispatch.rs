@@ -25,8 +25,8 @@ use crate::shard::api::{Command, HubMail, Mail, Output, SessionNo, Ticket};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::handover::pull_window::Answer;
 use crate::shard::publish::delayed::Delayed;
-use crate::shard::publish::early;
 use crate::shard::publish::fanout::Asker;
+use crate::shard::publish::{early, unrouted};
 use crate::shard::replication::sender::{CopyMail, CopySaid};
 use crate::shard::replication::wills::WillMail;
 use crate::shard::session::takeover::Taker;
@@ -94,6 +94,7 @@ impl Shard {
                 early::take_previews(self, previews, now);
             }
             ToShard::ClaimOwnSessions => super::handover::offer::claim_own_sessions(self, now),
+            ToShard::RoutesKnown => unrouted::begin(self),
             ToShard::QueuesChanged => membership::review_all(self, now),
             ToShard::Offer(offer) => workers::send::take_offer(self, *offer, now),
             ToShard::Things(step) => things::commit(self, *step, now),
@@ -249,6 +250,7 @@ impl Shard {
                 Timer::Trail(no) => self.give_up_trail(no, now),
                 Timer::Drain => self.drain_timeout(now),
                 Timer::Fill => self.fill_timeout(now),
+                Timer::Unrouted => unrouted::begin(self),
                 Timer::Restate => self.restate_timeout(now),
                 Timer::Workers => workers::send::handle_timeout(self, is_late, now),
                 Timer::Tenants => self.tenants_timeout(now),
@@ -389,6 +391,7 @@ impl Shard {
             Effect::Barrier => self.answer_behind(Asker::Flush),
             Effect::Custody(custody) => custody.0(true),
             Effect::MadeUp => self.made_up(true, now),
+            Effect::UnroutedPage => unrouted::page_stored(self, now),
             Effect::ThingRequest(it) => things::submit(self, *it, true),
             Effect::ThingStep(answers) => things::committed(self, answers, now),
             Effect::Collected(all) => tell_hub(QueueMail::Collected(all, true), &mut self.turn),
@@ -468,6 +471,7 @@ impl Shard {
             Effect::Barrier => self.answer_behind(Asker::Flush),
             Effect::Custody(custody) => custody.0(false),
             Effect::MadeUp => self.made_up(false, now),
+            Effect::UnroutedPage => unrouted::page_failed(self, now),
             Effect::ThingRequest(it) => things::submit(self, *it, false),
             Effect::ThingStep(_) => self.shared.things.push(Input::Committed(false)),
             Effect::Collected(all) => tell_hub(QueueMail::Collected(all, false), &mut self.turn),

@@ -26,7 +26,7 @@ mod replica;
 mod staged;
 
 pub(crate) use own::OwnRoutes;
-pub(crate) use replica::Replicas;
+pub(crate) use replica::{Position, Replicas};
 
 use verge_model::NodeKey;
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crdts::{CmRDT, Dot, VClock};
+use serde::{Deserialize, Serialize};
 use verge_model::{Incarnation, Millis, Mutation, NodeKey};
 use verge_storage::record::{RouteHeadRecord, RouteRecord};
 
@@ -26,6 +27,21 @@ const SEQ_MAX: u64 = 1 << 48;
 
 /// A filter with the sequence of its addition, or without one if it is removed.
 pub(super) type Change = (Arc<str>, Option<u64>);
+
+/// Where a chunk of a snapshot begins.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Position {
+    index: u64,
+    after: Option<String>,
+}
+
+impl Position {
+    /// That of the next chunk, if one follows.
+    pub(crate) fn after(chunk: &RouteChunk) -> Option<Self> {
+        let after = chunk.routes.last().map(|(filter, _)| filter.clone());
+        (!chunk.last).then(|| Self { index: chunk.index.saturating_add(1), after })
+    }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Replicas {
@@ -81,6 +97,29 @@ impl Replicas {
     pub(crate) fn head(&self, origin: NodeKey) -> Option<RouteHead> {
         let replica = self.origins.get(&origin)?;
         Some(RouteHead { incarnation: replica.incarnation, seq: self.heads.get(&origin) })
+    }
+
+    /// Whether a snapshot of the origin has arrived to its end.
+    pub(crate) fn is_whole(&self, origin: NodeKey) -> bool {
+        self.head(origin).is_some_and(|head| head != RouteHead::default())
+    }
+
+    /// A chunk of a snapshot of an origin, for a node that cannot ask it. It takes from `room`, in bytes.
+    pub(crate) fn chunk(
+        &self,
+        origin: NodeKey,
+        from: &Position,
+        room: &mut usize,
+    ) -> Option<RouteChunk> {
+        let replica = self.origins.get(&origin).filter(|_| self.is_whole(origin))?;
+        let mut rest = replica.routes.after(from.after.as_deref()).peekable();
+        let mut routes = Vec::new();
+        while let Some((filter, added)) = rest.next_if(|_| *room > 0) {
+            *room = room.saturating_sub(filter.len() + size_of_val(&added));
+            routes.push((filter.to_string(), added));
+        }
+        let (head, last) = (self.head(origin)?, rest.peek().is_none());
+        Some(RouteChunk { head, index: from.index, last, routes, since: Vec::new() })
     }
 
     /// What is known of every origin, by origin.

@@ -28,7 +28,7 @@ pub(in crate::shard) fn undue(
     now: Now,
 ) -> Option<Settled> {
     let settled = unsendable(conn, entry, shared.own_clock.now_for(&entry.message, now));
-    let too_old = settled.is_none() && shared.own_clock.is_too_old(shared.queues(), entry, now);
+    let too_old = settled.is_none() && shared.is_too_old(shared.queues(), entry, now);
     if too_old { Some(Settled::Dropped(DropReason::TooOld)) } else { settled }
 }
 

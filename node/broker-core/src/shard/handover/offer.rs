@@ -149,7 +149,9 @@ pub(in crate::shard) fn claim_own_sessions(shard: &mut Shard, now: Now) {
     while shard.seeking.len() < shard.config.handovers_max.div_ceil(2)
         && let Some((client, offered)) = shard.offers.own.pop_first()
     {
-        if shard.found(&client, now).is_none() && !shard.seeking.contains_key(&client) {
+        let is_wanted = shard.found(&client, now).is_none()
+            || begun_beside(shard, &client, offered.fragment).is_some();
+        if is_wanted && !shard.seeking.contains_key(&client) {
             let ticket = shard.number();
             shard.ask_registry(ticket, Lookup::Offered(Box::new(offered)), now);
         }
@@ -170,6 +172,32 @@ pub(in crate::shard) fn claim_own_sessions(shard: &mut Shard, now: Now) {
     shard.turn.outputs.push_back(ShardAction::Hub(ToHub::UnclaimedSessions(count)));
 }
 
+/// The session that was begun here, while nobody could be asked, beside a segment of this node's earlier disk.
+fn begun_beside(shard: &Shard, client: &ClientKey, fragment: Claim) -> Option<SessionNo> {
+    let no = shard.open_of(client).filter(|_| fragment.node == shard.config.node)?;
+    shard.sessions.get(&no)?.entry.as_ref()?.is_unasked().then_some(no)
+}
+
+/// Joins that session with the earlier one, as two sessions of a partition are joined.
+fn merge_own(shard: &mut Shard, no: SessionNo, fragment: Claim, earlier: RegistryEntry, now: Now) {
+    let Some(session) = shard.sessions.get_mut(&no) else { return };
+    let is_later = fragment > session.claim;
+    if earlier.owner_claim() > fragment.max(session.claim) {
+        // Its client has been elsewhere since, and that owner is heard of by the usual way.
+        return;
+    }
+    session.say_all();
+    if let Some(Err(error)) = session.entry.as_mut().map(|entry| entry.merge(earlier)) {
+        return tracing::warn!(%error, "a session's registry entry was not merged");
+    }
+    if is_later {
+        shard.claim_beyond(no, fragment, now);
+    }
+    shard.adopt_subscriptions(no, now);
+    shard.put_registry(no);
+    shard.turn.promise(shard.config.promise);
+}
+
 /// The side that takes the session.
 impl Shard {
     /// Another node will send the client of a session here.
@@ -187,7 +215,9 @@ impl Shard {
             self.offers.own.insert(client.clone(), Offered { client, fragment, offer });
             return;
         }
-        if busy || self.takes_nobody() || self.found(&client, now).is_some() {
+        let is_here =
+            self.found(&client, now).is_some() && begun_beside(self, &client, fragment).is_none();
+        if busy || self.takes_nobody() || is_here {
             let body = Body::Refused(Refusal::Busy);
             let frame = HandoverFrame { client, fragment, claim: Claim::default(), body }.encode();
             return self.send_handover(from, frame);
@@ -208,6 +238,9 @@ impl Shard {
         now: Now,
     ) {
         let Offered { client, fragment, offer } = offered;
+        if let Some(no) = self.found(&client, now).and(begun_beside(self, &client, fragment)) {
+            return entry.into_iter().for_each(|entry| merge_own(self, no, fragment, *entry, now));
+        }
         let mut entry = entry.unwrap_or_else(|| Box::new(RegistryEntry::new(fragment, false)));
         let later = self.sealed_of(&client).max(self.pointers.get(&client));
         let gone_on = entry.owner_claim().max(later.unwrap_or_default()) > fragment;

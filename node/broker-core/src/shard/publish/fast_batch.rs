@@ -106,7 +106,9 @@ impl Shard {
         now: Now,
     ) -> usize {
         let matches = &topic.matches;
-        let goes_further = !topic.is_local_only() || self.planner.keeps(topic, burst.qos);
+        let goes_further = !topic.is_local_only()
+            || self.planner.keeps(topic, burst.qos)
+            || self.planner.defers(topic, burst.qos);
         let all = match (matches.sole_group(), matches.plain()) {
             (Some(group), _) if group.members().len() <= BURST_PACKETS_MAX => group.members(),
             (None, Some(all)) if !all.is_empty() => all,

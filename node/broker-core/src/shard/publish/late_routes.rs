@@ -54,5 +54,8 @@ impl Shard {
         if let Some(recent) = &mut self.planner.recent {
             recent.forget_all();
         }
+        if let Some(log) = &mut self.planner.unrouted {
+            log.distrust_tail();
+        }
     }
 }

@@ -24,6 +24,7 @@
 //! | `rules` | gives messages and events to SQL rules |
 //! | `signatures` | lets a publication wait for the verification of its signature |
 //! | `system_events` | the node's own status and event messages |
+//! | `unrouted` | replays what was accepted before the routes were known |
 //! | `will` | publishes a Will that is due |
 
 pub(super) mod cadence;
@@ -41,6 +42,7 @@ mod refusal;
 mod rules;
 pub(super) mod signatures;
 mod system_events;
+pub(super) mod unrouted;
 mod will;
 
 use std::sync::Arc;
@@ -398,7 +400,9 @@ impl Shard {
     fn extent_of(&self, id: ConnId, publish: &InboundPublish<'_>, topic: &Topic) -> Extent {
         let scope = topic.rules.scope;
         let asked = publish.retain || topic.matches.positioned || matches!(scope, Scope::Radius(_));
-        let asked = asked || self.planner.keeps(topic, publish.qos);
+        let asked = asked
+            || self.planner.keeps(topic, publish.qos)
+            || self.planner.defers(topic, publish.qos);
         let position = if asked { self.positions.beside(id, publish) } else { None };
         Extent { reach: scope.into(), position }
     }
@@ -497,6 +501,10 @@ impl Shard {
         };
         if let Some(session) = self.sessions.get_mut(&no).filter(|_| kind == AckKind::Pubrec) {
             session.forget_received(via.stream, packet_id);
+            if session.entry.is_some() {
+                // The id may have had the row of a receipt that another owner had passed on.
+                self.store_released(via, no, packet_id);
+            }
         }
         self.accept(Plan::default(), Source::Asks(via, kind, packet_id, reason), false, now);
     }

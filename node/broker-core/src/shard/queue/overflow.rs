@@ -41,6 +41,9 @@ const DISPLACED_MAX: usize = 1_024;
 /// A session is stuck once it has acknowledged nothing for so long.
 pub(in crate::shard) const STUCK: Duration = Duration::from_secs(30);
 
+/// By how much the wall clock and the monotonic one may disagree on the time since a start.
+const CLOCKS_APART: Duration = Duration::from_millis(100);
+
 /// How far a queue may exceed its limit while publishers wait for it: what a shard can have uncommitted.
 const UNDER_WAY_BYTES: usize = 32 << 20;
 
@@ -146,10 +149,15 @@ impl Shard {
         full.note_progress(queue);
         let is_acknowledging = now.mono < full.progress_until;
         let is_held_back = session.conn.is_some() && queue.inflight_len() == 0 && !queue.may_send();
-        // Only progress takes a queue beyond its bound, and the restart has ended that connection.
-        let was_interrupted = now.mono < self.holds.started_at + STUCK
+        // The restart has ended a connection that was making progress, which alone takes a queue beyond its
+        // bound, or one for which other nodes have kept a backlog since.
+        let uptime = now.mono.since(self.holds.started_at);
+        let left_at = session.disconnected_at.at();
+        let was_connected = left_at.is_some_and(|at| now.wall.since(at) <= uptime + CLOCKS_APART);
+        let was_interrupted = uptime < STUCK
             && no.0 < self.shared.life_floor()
-            && Size::of(queue).exceeds(self.config.queue_bound());
+            && (Size::of(queue).exceeds(self.config.queue_bound())
+                || was_connected && entry.message.id.node != self.config.node);
         if is_acknowledging || is_held_back || was_interrupted {
             return can_be_stored(entry, &self.shared) || is_near_bound(queue, &self.config);
         }
@@ -216,7 +224,7 @@ impl Shard {
         let queues = self.shared.queues();
         let is_dead = |entry: &Entry| {
             self.shared.own_clock.is_expired(&entry.message, now)
-                || self.shared.own_clock.is_too_old(queues, entry, now)
+                || self.shared.is_too_old(queues, entry, now)
         };
         let dead = session.outbound.take_dead(is_dead);
         for entry in &dead {

@@ -89,6 +89,8 @@ pub(in crate::shard) enum Effect {
     ThingStep(Vec<(u64, verge_things::Answer)>),
     /// Make up for more of what late routes want.
     MadeUp,
+    /// Replay the next page of unrouted messages.
+    UnroutedPage,
     /// These are stored whole again, if no more than so many batches have failed.
     Restated { sessions: Vec<SessionNo>, failures: u16 },
 }
@@ -142,6 +144,7 @@ impl Effect {
             | Self::Replay(_)
             | Self::Arm(_)
             | Self::MadeUp
+            | Self::UnroutedPage
             | Self::Collected(_)
             | Self::Worker(_)
             | Self::ThingRequest(_)

@@ -481,10 +481,10 @@ impl Turn {
                 true => Elsewhere::of(&batch),
                 false => Elsewhere::default(),
             };
-            self.promise = elsewhere.promise(self.promise);
             self.waiting.push_back((ticket, std::mem::take(&mut self.effects), elsewhere, now));
             copies.mirror(&mut batch);
             let promise = std::mem::replace(&mut self.promise, Promise::Memory);
+            let promise = copies.promise(&batch, promise);
             // Mail and frames of this turn stand behind the batch they came after.
             self.outputs.push_back(Output::Commit { ticket, batch, promise });
             self.outputs.extend(self.storing.drain(..).map(Output::Storing));

@@ -46,6 +46,8 @@ pub(in crate::shard) enum Timer {
     Drain,
     /// The new buddy is told more.
     Fill,
+    /// The replay of unrouted messages is tried again.
+    Unrouted,
     /// Sessions are written again.
     Restate,
     /// Nobody may ask any more what waits for a silent node.

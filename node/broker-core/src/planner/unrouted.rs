@@ -1,0 +1,100 @@
+//! Plans the messages that a node accepts [before it knows its mesh's routes](crate::unrouted).
+
+use std::sync::Arc;
+
+use verge_model::{Extent, Now};
+use verge_mqtt_proto::QoS;
+use verge_mqtt_proto::message::Message;
+use verge_storage::Batch;
+
+use super::{Plan, Planner};
+use crate::record::{message_from_afar, message_to_record};
+use crate::router::Match;
+use crate::rules::Interest;
+use crate::topic_policy::Scope;
+use crate::topics::Topic;
+use crate::unrouted::Row;
+
+impl Planner {
+    /// Whether such a message is stored instead of being forwarded.
+    #[inline]
+    pub(crate) fn defers(&self, topic: &Topic, qos: QoS) -> bool {
+        self.unrouted.as_ref().is_some_and(|log| log.is_open(&self.shared.unrouted))
+            && qos != QoS::AtMostOnce
+            && topic.rules.scope != Scope::Node
+    }
+
+    /// Stores a message that has been planned for this node. Returns false if it must be forwarded after all.
+    #[cold]
+    pub(super) fn defer(
+        &mut self,
+        topic: &Topic,
+        message: &Message,
+        extent: Extent,
+        batch: &mut Batch,
+    ) -> bool {
+        // Warnings are replicated records, and repair brings them.
+        let Some(log) = self.unrouted.as_mut().filter(|_| self.attachment.is_none()) else {
+            return false;
+        };
+        let (locals, shared) = (&topic.matches.locals, &self.shared);
+        let plain = locals.iter().filter(|found| found.share.is_none());
+        let mut groups = Vec::from_iter(
+            locals.iter().filter_map(|found| Some(found.share.as_ref()?.shared_text())),
+        );
+        if topic.interest == Interest::Stores {
+            let queues = shared.work.of_topic(message.topic.as_str());
+            groups.extend(queues.iter().map(|queue| queue.share_group.shared_text()));
+        }
+        let sessions = plain.map(|found| found.session.0).collect();
+        let row = Row { message: message_to_record(message), extent, sessions, groups };
+        log.add(&row, shared.next_queue_seq(), &shared.unrouted, batch)
+    }
+
+    /// Plans a stored message for all who have not had it: other nodes, work queues, groups, and sessions
+    /// that have come here with a subscription to it.
+    pub(crate) fn plan_unrouted(&mut self, row: Row, now: Now, batch: &mut Batch) -> Plan {
+        let Row { message, extent, sessions, groups } = row;
+        let shared = Arc::clone(&self.shared);
+        let message = match message_from_afar(message, shared.next_message_id()) {
+            Ok(message) if shared.own_clock.is_expired(&message, now) => return Plan::default(),
+            Ok(message) => message,
+            Err(error) => {
+                tracing::error!(%error, "an unrouted message is damaged");
+                return Plan::default();
+            }
+        };
+        let name = message.topic.as_str();
+        let is_served = |group: &str| groups.iter().any(|served| &**served == group);
+        let is_due = |found: &Match| match &found.share {
+            Some(group) => !is_served(group.as_str()),
+            None => {
+                !sessions.contains(&found.session.0)
+                    && shared.arrivals.brought_along(found.session, name)
+            }
+        };
+        let client = || shared.places.area_of_message(&message, extent.position);
+        let topic = self.topic(name, &message.publisher, client);
+        let mut matches = topic.matches.clone();
+        matches.locals.retain(is_due);
+        matches.remotes.retain(|remote| {
+            remote.targets.groups.retain(|group| !is_served(group));
+            remote.targets.plain || !remote.targets.groups.is_empty()
+        });
+        let mut plan = self.plan_matches(&matches, &message, None, now, batch);
+        if message.retain && !matches.locals.is_empty() {
+            let is_due = |no| matches.locals.iter().any(|found| found.session == no);
+            self.follow_with_kept(&message, is_due, now, batch, &mut plan);
+        }
+        if self.keeps(&topic, message.qos) {
+            plan.stored |= self.keep_recent(&topic, &message, extent, now, batch);
+        }
+        self.forward(&matches, &message, extent, batch, &mut plan);
+        self.spread_retained(&matches, &message, extent, batch, &mut plan);
+        self.keep(topic);
+        let mut queues = shared.work.of_topic(name);
+        queues.retain(|queue| !is_served(queue.share_group.as_str()));
+        self.collector.collect_acknowledged(&message, &queues, &shared, now, batch, &mut plan);
+        plan
+    }
+}
