@@ -43,8 +43,6 @@ class Node:
     disk: Disk | None
     process: subprocess.Popen[bytes] | None = None
     should_run: bool = False
-    # Whether clients know its address.
-    in_service: bool = True
     # Held by the one fault or operation that may stop and start the process.
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 

@@ -64,8 +64,6 @@ class Operator:
             await drain(node)
             with self.history.outage(links_around([node.place], self.mesh.places)):
                 await node.stop(SIGTERM)
-                # A node that has not met the mesh knows no work queue and no other region.
-                node.in_service = False
                 if not keeps_id:
                     await self.decommission(node)
                     self.units_replaced += 1
@@ -73,7 +71,6 @@ class Operator:
                 node.erase()
                 await node.start()
         await self.mesh.wait_until_in_step(node)
-        node.in_service = True
 
     async def decommission(self, node: Node) -> None:
         """After a refusal, the node is started and drained again. `--force` fails the run."""

@@ -49,7 +49,7 @@ class Roamer:
     async def run(self) -> None:
         while True:
             node = self.dice.choice(self.mesh.brokers)
-            if node.in_service and node.process:
+            if node.process:
                 try:
                     await self.visit(node)
                 except (OSError, EOFError) as error:

@@ -289,6 +289,9 @@ pub(crate) const SKEWS: u64 = 27_000_000_000;
 /// The first seed of overlapping faults.
 pub(crate) const OVERLAPS: u64 = 28_000_000_000;
 
+/// The first seed of the same families with queues that are soon full, and then wait in the store.
+pub(crate) const SPILLS: u64 = 29_000_000_000;
+
 impl Family {
     pub(crate) const OVERLAPS: [Self; 3] =
         [Self::Overlap, Self::OverlapStrict, Self::OverlapAbroad];

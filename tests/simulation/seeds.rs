@@ -6,7 +6,7 @@ use std::ops::Range;
 use crate::family::{
     ABSENCES, BLACKOUTS, BORDERS, BROWNOUTS, BUSIER, BUSY, COPIES, COUNTRY, FETCHED, Family,
     GRIDLOCKS, HASTY, JAMS, LEAVERS, NEWS, ORDER, OUTAGES, OVERLAPS, REACH, READERS, RUSH, SENT,
-    SIGNS, SKEWS, SLOW, STORMS, STRANDED, TAKEOVERS, WHIMS, WIDE,
+    SIGNS, SKEWS, SLOW, SPILLS, STORMS, STRANDED, TAKEOVERS, WHIMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -267,6 +267,20 @@ fn the_only_connected_member_of_a_group_gets_every_message() {
 #[test]
 fn every_invariant_holds_while_faults_overlap() {
     holds_unasked(seeds(OVERLAPS, SEEDS_OF_WHIMS));
+    let found = [
+        // A restarted source gave a new dot to a subscription beside a tombstone.
+        423,
+        // A restarted node did not ask the only node that it reached, which had replaced a replica.
+        527,
+    ];
+    found.into_iter().for_each(|seed| holds_unasked(OVERLAPS + seed..OVERLAPS + seed + 1));
+}
+
+#[test]
+fn queues_that_wait_in_the_store_move_whole_while_faults_overlap() {
+    holds_unasked(seeds(SPILLS, SEEDS_OF_WHIMS / 2));
+    // Session Present 0 lacked its mark, although an owner had not answered.
+    holds_unasked(SPILLS + 95..SPILLS + 96);
 }
 
 #[test]

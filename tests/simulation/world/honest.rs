@@ -136,6 +136,12 @@ impl Honesty {
                 Packet::Suback(ack) => Asked::Subscribe(ack.packet_id.get()),
                 Packet::Unsuback(ack) => Asked::Subscribe(ack.packet_id.get()),
                 Packet::Ack(ack) => match ack.kind {
+                    // A full queue's refusal acknowledges nothing, so it has no commit to follow.
+                    AckKind::Puback | AckKind::Pubrec
+                        if ack.reason == ReasonCode::QuotaExceeded =>
+                    {
+                        continue;
+                    }
                     AckKind::Puback | AckKind::Pubrec => Asked::Publish(ack.packet_id.get()),
                     AckKind::Pubcomp => Asked::Pubrel(ack.packet_id.get()),
                     AckKind::Pubrel if ack.reason.is_error() => continue,
