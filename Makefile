@@ -260,7 +260,10 @@ bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the 
 	VERGE_ABUSE_ELSEWHERE=1 $(TEST) --test processes abuse::security_thousands -- --include-ignored --nocapture
 	VERGE_ABUSE_APART=1 $(TEST) --test processes abuse:: -- --include-ignored --nocapture --test-threads 1
 
-.PHONY: bench-files bench-shadows
+.PHONY: bench-backlog bench-files bench-shadows
+bench-backlog: build ## A million messages for a slow subscriber: resident memory, beside one that keeps up.
+	tests/interop/backlog_bench.py $(BIN)/verge
+
 bench-shadows: build ## A million shadows: resident memory, and the rates of writing and reading them.
 	tests/interop/shadows_bench.py $(BIN)/verge
 
