@@ -1,7 +1,6 @@
 //! Session Present 0 needs a registry replica's answer. A client that has a session may be told
 //! otherwise only if the faults kept its node from all replicas that could know the session.
 
-use verge_mesh_proto::LinkKind;
 use verge_model::NodeKey;
 
 use super::World;
@@ -16,14 +15,7 @@ impl World {
         let client = &self.clients[client];
         let (node, since) = (client.node, client.connecting_since);
         let key = client.key();
-        // A paused process seems to accept connections here, but a link needs its handshake.
-        let has_greeted = |other: usize| {
-            let core = self.nodes[node].process.as_ref().map(|process| process.hub.core());
-            core.is_none_or(|core| core.is_linked(self.nodes[other].id.key(), LinkKind::Fast))
-        };
-        let is_linked = |other: &usize| {
-            self.network.is_linked_since(node, *other, since) && has_greeted(*other)
-        };
+        let is_linked = |other: &usize| self.network.is_linked_since(node, *other, since);
         let index = |key: &NodeKey| self.nodes.iter().position(|node| node.id.key() == *key);
         let knows = |other: usize| {
             let core = self.nodes[other].process.as_ref().map(|process| process.hub.core());
