@@ -3,6 +3,7 @@
 //! [`country`] is a mesh whose nodes have networks of their own and speak through a [`relay`] with
 //! faults; [`traffic`] is what goes on there, and the check that nothing is lost.
 
+mod absent;
 mod borders;
 mod certificates;
 pub(crate) mod country;

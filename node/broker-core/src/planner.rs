@@ -273,7 +273,8 @@ impl Planner {
             plan.recipients += 1;
         } else {
             if self.keeps(topic, message.qos) {
-                plan.stored |= self.keep_recent(topic, message, extent, now, batch);
+                let kept = self.kept(topic, message, extent, Vec::new(), now);
+                plan.stored |= self.keep_recent(kept, now, batch);
             }
             let matches = &topic.matches;
             if topic.rules.scope != Scope::Node && (message.retain || !matches.remotes.is_empty()) {

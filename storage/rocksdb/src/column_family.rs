@@ -6,6 +6,7 @@ use rocksdb::{
 };
 use verge_storage::Family;
 use verge_storage::internal::meta;
+use verge_storage::key::{Key as _, QueueKey};
 
 use crate::open::Config;
 use crate::{courtesy, references};
@@ -40,6 +41,9 @@ const SMALL_PART: usize = 8;
 /// Range tombstones with which a memtable is written out: each new one has the next read sort them all, and so
 /// many take half a millisecond.
 const RANGE_TOMBSTONES_MAX: u32 = 512;
+
+/// Shorter queues share their blocks with those of other sessions.
+const BACKLOG_ROWS_MIN: usize = 64;
 
 /// The family that RocksDB cannot do without; it holds nothing.
 pub(crate) const DEFAULT: &str = "default";
@@ -142,6 +146,12 @@ fn options(table: &BlockBasedOptions, config: &Config, memtable_part: usize) -> 
 /// together would fill it and displace the blocks of queues.
 pub(crate) fn is_uncached(family: Family, key: &[u8]) -> bool {
     family == Family::Meta && key.starts_with(meta::THING_DOCUMENTS.prefix)
+}
+
+/// Whether a scan reads a page from the middle of a long queue. Such blocks are read once, and a backlog
+/// would fill the whole cache with them.
+pub(crate) fn is_backlog(family: Family, start: &[u8], rows: usize) -> bool {
+    family == Family::Queue && rows >= BACKLOG_ROWS_MIN && QueueKey::decode(start).is_ok()
 }
 
 /// Whether most rows are deleted soon after they were written.

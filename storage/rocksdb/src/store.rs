@@ -14,7 +14,7 @@ use verge_storage::{
     Store, StoreError, Trouble,
 };
 
-use crate::column_family::is_uncached;
+use crate::column_family::{is_backlog, is_uncached};
 use crate::group::Group;
 use crate::open::{Opening, family};
 use crate::reads::Reads;
@@ -133,10 +133,17 @@ impl RocksStore {
     }
 }
 
-/// The rows of `range`, from its start, as long as `rows` lasts.
-fn iterator<'db>(db: &'db DB, in_family: Family, range: &KeyRange) -> DBRawIterator<'db> {
+/// The rows of `range`, from its start. The caller reads about `rows` of them.
+fn iterator<'db>(
+    db: &'db DB,
+    in_family: Family,
+    range: &KeyRange,
+    rows: usize,
+) -> DBRawIterator<'db> {
     let mut options = ReadOptions::default();
-    options.fill_cache(!is_uncached(in_family, &range.start));
+    options.fill_cache(
+        !is_uncached(in_family, &range.start) && !is_backlog(in_family, &range.start, rows),
+    );
     if let Some(end) = &range.end {
         options.set_iterate_upper_bound(&end[..]);
     }
@@ -202,7 +209,7 @@ impl Store for RocksStore {
         }
         let mut found = Found::default();
         let db = self.db()?;
-        let mut rows = iterator(&db, in_family, range);
+        let mut rows = iterator(&db, in_family, range, limit);
         while let Some((key, value)) = rows.item() {
             if found.ends.len() >= limit.clamp(1, SCAN_ROWS_MAX) || found.values >= SCAN_BYTES_MAX {
                 let start = Bytes::copy_from_slice(key);
@@ -262,7 +269,7 @@ impl Store for RocksStore {
             end: Some(Bytes::copy_from_slice(&log.row(bounds.next))),
         };
         let db = self.db()?;
-        let mut rows = iterator(&db, log.family(), &range);
+        let mut rows = iterator(&db, log.family(), &range, rows_max);
         let mut bytes = 0;
         for seq in from..bounds.next {
             if found.len() >= rows_max || bytes >= bytes_max {

@@ -83,17 +83,20 @@ fn a_copy_that_was_on_its_way_to_the_new_region_does_not_come_again() {
 #[test]
 fn a_session_begun_while_the_old_region_could_not_be_asked_gets_the_old_queue() {
     let site = Site::new();
-    let [mut north, road_n, mut south, road_s] = two_regions(&site);
+    let [mut north, mut road_n, mut south, road_s] = two_regions(&site);
     let mut vehicle = subscribed("vehicle", &road_n);
     vehicle.disconnect();
     command(&road_n, "left behind");
     north.kill();
+    // It would be asked in place of its regional node, and may answer.
+    road_n.kill();
     // It would remember who asked for the session a moment ago, and find it there.
     south.kill();
     south.start();
-    linked(&[&road_n, &south, &road_s]);
+    linked(&[&south, &road_s]);
     assert!(!vehicle.connect_patiently(road_s.mqtt), "nobody in reach knows it");
     vehicle.subscribe(FILTER, QoS::ExactlyOnce);
+    road_n.start();
     north.start();
     until("the old queue has come", || {
         // If the older claim is the greater, the client has to come for it.

@@ -15,7 +15,7 @@ use crate::site::Site;
 use crate::time::{millis, pause, until};
 
 /// A regional node that is the issuer, and two units.
-fn road<const N: usize>(site: &Site, settings: [&str; N]) -> [Node; 3] {
+pub(super) fn road<const N: usize>(site: &Site, settings: [&str; N]) -> [Node; 3] {
     let start = |name, role, join: &[&Node]| {
         site.mesh_node(name, role, join).with(["settings.issuers=r"]).with(settings).started()
     };
@@ -25,7 +25,7 @@ fn road<const N: usize>(site: &Site, settings: [&str; N]) -> [Node; 3] {
     [r, a, b]
 }
 
-fn subscriber(at: &Node, known_at: &Node) -> Client {
+pub(super) fn subscriber(at: &Node, known_at: &Node) -> Client {
     let mut client = Client::v5("subscriber");
     client.connect(at.mqtt);
     client.subscribe("t", AtLeastOnce);
@@ -33,7 +33,7 @@ fn subscriber(at: &Node, known_at: &Node) -> Client {
     client
 }
 
-fn publish(at: &Node, numbers: Range<u32>) {
+pub(super) fn publish(at: &Node, numbers: Range<u32>) {
     let mut client = Client::v5(&format!("publisher-{}", numbers.start));
     client.connect(at.mqtt);
     for number in numbers {
@@ -43,11 +43,11 @@ fn publish(at: &Node, numbers: Range<u32>) {
     client.disconnect();
 }
 
-fn receive(client: &mut Client, numbers: Range<u32>) {
+pub(super) fn receive(client: &mut Client, numbers: Range<u32>) {
     numbers.for_each(|number| assert_eq!(client.next().text(), number.to_string()));
 }
 
-fn holds(node: &Node, part: &str, count: u64) {
+pub(super) fn holds(node: &Node, part: &str, count: u64) {
     until(&format!("it holds {count} {part}"), || node.metric("verge_custody_held", part) == count);
 }
 
@@ -64,11 +64,11 @@ fn failed_drain(site: &Site, node: &Node, options: &[&str]) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+pub(super) fn copy_folder(from: &Path, to: &Path) {
     assert!(run(std::process::Command::new("cp").arg("-a").args([from, to])).status.success());
 }
 
-fn seen_down(name: &str, by: &Node) {
+pub(super) fn seen_down(name: &str, by: &Node) {
     until("it is seen down", || {
         by.list("members").iter().any(|it| it["node_id"] == name && it["state"] == "left")
     });
@@ -505,4 +505,24 @@ fn a_vehicle_that_reaches_a_replaced_unit_before_its_link_gets_what_waited_for_i
         b.signal("CONT");
         receive(&mut car, 0..5);
     }
+}
+
+#[test]
+fn a_drain_lets_a_clean_session_take_its_backlog() {
+    let site = Site::new();
+    let [r, a, _b] = road(&site, []);
+    let mut slow = Client::v5("slow").with_clean_start();
+    slow.connect(a.mqtt);
+    slow.subscribe("t", AtLeastOnce);
+    routed(&r, "t", &a);
+    publish(&r, 0..400);
+    holds(&a, "session_messages", 400);
+    receive(&mut slow, 0..1);
+    a.post("/api/v1/drain?stay=true", &serde_json::json!({}));
+    pause(millis(300));
+    receive(&mut slow, 1..400);
+    until("it is redirected", || {
+        slow.work(millis(20));
+        slow.sent_to.is_some()
+    });
 }

@@ -537,9 +537,11 @@ impl World {
     }
 
     fn dial(&mut self, from: usize, to: usize, kind: verge_mesh_proto::LinkKind) {
-        let alive = [from, to].iter().all(|node| self.nodes[*node].process.is_some());
-        let deaf = |a, b| self.network.is_deaf(a, b, self.now);
-        if !alive || self.network.is_cut(from, to, kind) || deaf(from, to) || deaf(to, from) {
+        // A handshake needs both processes to run.
+        if self.is_silent_to(from, to)
+            || self.is_silent_to(to, from)
+            || self.network.is_cut(from, to, kind)
+        {
             return;
         }
         let peer = self.nodes[to].id.clone();

@@ -41,7 +41,7 @@ use crate::crdt::routes::{OwnRoutes, Replicas, Speaks};
 use crate::effects::{Effects, RoutesChanged};
 use crate::output::{Lane, Output};
 use crate::persist::RestoredRoutes;
-use crate::wire::{Frame, RouteHead, RouteResync};
+use crate::wire::{Frame, RouteChunk, RouteHead, RouteResync};
 
 /// All regions but one's own, where a node stands.
 pub const BEYOND: NodeKey = region_key("/beyond");
@@ -55,6 +55,16 @@ pub const fn region_key(region: &str) -> NodeKey {
         at += 1;
     }
     NodeKey(fnv1a_step(hash, b'/'))
+}
+
+/// Of which region `speaker` speaks to a node of `region`.
+fn told_of(speaker: &NodeInfo, region: &str, is_regional: bool) -> Option<NodeKey> {
+    match (speaker.region == region, is_regional) {
+        _ if speaker.role != Role::Regional => None,
+        (true, false) => Some(BEYOND),
+        (false, true) => Some(region_key(&speaker.region)),
+        (true, true) | (false, false) => None,
+    }
 }
 
 /// What a regional node is asked for.
@@ -144,6 +154,34 @@ impl Regions {
             return Some(true);
         }
         self.replicas.head(info.key()).map(|_| self.replicas.is_whole(info.key()))
+    }
+
+    /// What regional nodes have said.
+    pub(crate) fn replicas(&self) -> &Replicas {
+        &self.replicas
+    }
+
+    /// Whether `speaker` tells `node` the same as it tells this one.
+    pub(crate) fn tells_alike(&self, speaker: &NodeInfo, node: &NodeInfo) -> bool {
+        let told = self.told_of_by(speaker);
+        told.is_some() && told == told_of(speaker, &node.region, node.role == Role::Regional)
+    }
+
+    /// Takes a part of what an absent regional node has told a peer.
+    ///
+    /// # Errors
+    /// The part does not follow the one before.
+    pub(crate) fn take_absent(
+        &mut self,
+        speaker: &NodeInfo,
+        chunk: RouteChunk,
+        fx: &mut Effects,
+    ) -> Result<(), String> {
+        let Some(region) = self.told_of_by(speaker) else { return Ok(()) };
+        self.known.insert(region);
+        self.speakers.insert(speaker.key(), region);
+        self.touched = true;
+        self.replicas.handle_chunk(speaker.key(), chunk, fx)
     }
 
     /// By whom a region is reached.
@@ -355,14 +393,7 @@ impl Regions {
 
     /// Of which region a node speaks to this one.
     fn told_of_by(&self, info: &NodeInfo) -> Option<NodeKey> {
-        if !self.serves || info.role != Role::Regional {
-            return None;
-        }
-        match (info.region == self.region, self.regional) {
-            (true, false) => Some(BEYOND),
-            (false, true) => Some(region_key(&info.region)),
-            (true, true) | (false, false) => None,
-        }
+        told_of(info, &self.region, self.regional).filter(|_| self.serves)
     }
 
     /// What a node may ask this one for.

@@ -137,6 +137,7 @@ impl Hub {
             // It was told all in an earlier incarnation; what it has not taken is in its log.
             self.buddy.stage = Stage::Whole(buddy, 0);
             self.buddy.told.insert(buddy);
+            // Also after it is replaced: its successor then has all that is acknowledged meanwhile.
             self.core.compare_with_replica(self.shared.copies.is_strict().then_some(buddy));
             if let Ok(Some((stored, _))) = copies::stored_buddy(self.shared.store()) {
                 self.buddy.disk = stored.log_id;
@@ -253,8 +254,6 @@ impl Hub {
             self.buddy.told.remove(&old);
         }
         tracing::info!(peer = %buddy, "the backup node changed");
-        // From now on this node may acknowledge what the earlier replica lacks.
-        self.core.compare_with_replica(None);
         self.tell_nothing(buddy);
         self.buddy.disk = self.disk_of(buddy);
         self.store_buddy(buddy, false);

@@ -3,7 +3,8 @@
 //! When a client subscribes at a partitioned node, other nodes plan their messages without its
 //! route. Each shard therefore keeps recently accepted QoS 1 and 2 messages in memory ([`recent`]).
 //! When a route arrives that is older than some of them, the matching messages that did not go to
-//! that node are appended to its log, as if they had waited there.
+//! that node are appended to its log, as if they had waited there. A shared subscription or work queue
+//! gets those that went to none of its members.
 //!
 //! ```text
 //! hub ── LateRoutes ──▶ Notices, and the router, in one step
@@ -27,10 +28,13 @@ use verge_mesh_proto::{LATE_ROUTES_MAX, LateRoutes, RouteHead};
 use verge_model::{Millis, NodeKey};
 use verge_mqtt_proto::TopicFilter;
 
+use self::recent::Kept;
 use crate::ledger::Counters;
 use crate::router::narrow::{Narrow, Whence};
 use crate::router::parts::FilterParts;
+use crate::router::presence::MARKER_FILTER;
 use crate::router::trie::LevelTrie;
+use crate::router::{ForwardTargets, Router};
 use crate::shared::NodeShared;
 
 /// Most notices that wait for a shard, and that it works on: some for each node of a large region.
@@ -54,6 +58,15 @@ impl Default for LateWindow {
     }
 }
 
+/// A route that came late.
+#[derive(Debug)]
+struct Route {
+    narrow: Narrow,
+    since: Millis,
+    /// Its whole filter, if it is a shared subscription.
+    group: Option<Arc<str>>,
+}
+
 /// Late routes of one node, as shards look messages up in them.
 #[derive(Debug)]
 pub(crate) struct Notice {
@@ -62,39 +75,51 @@ pub(crate) struct Notice {
     pub(crate) known: Option<RouteHead>,
     /// Since when the oldest is wanted.
     since: Millis,
-    filters: LevelTrie<SmallVec<[(Narrow, Millis); 1]>>,
-    /// Whether it was counted that not all is made up for.
+    filters: LevelTrie<SmallVec<[Route; 1]>>,
+    /// Whether it was counted that not all is made up for, or need not be.
     missed: AtomicBool,
     /// Whether that was said, of this one or of others of its node that came about then.
     warned: Arc<AtomicBool>,
 }
 
 impl Notice {
-    /// `None` if nothing is made up for any of them. A group's message went to another member, or to none.
-    fn of(late: &LateRoutes, warned: Arc<AtomicBool>) -> Option<Self> {
+    /// `None` if nothing is made up for any of them.
+    fn of(late: &LateRoutes, router: &Router, warned: Arc<AtomicBool>) -> Option<Self> {
         let mut filters = LevelTrie::default();
-        let mut oldest: Option<Millis> = None;
+        let (mut oldest, mut may_miss) = (None::<Millis>, false);
         for (text, since) in &late.routes {
-            let parts = FilterParts::of(text);
-            let is_valid = TopicFilter::try_from(Arc::from(text.as_str())).is_ok();
-            if is_valid && !parts.shared && !parts.is_local() {
-                filters
-                    .get_or_insert_with(parts.filter, SmallVec::new)
-                    .push((parts.narrow, *since));
-                oldest = Some(oldest.map_or(*since, |oldest| oldest.min(*since)));
+            let (parts, text) = (FilterParts::of(text), Arc::<str>::from(text.as_str()));
+            let is_marker = parts.shared && parts.filter.starts_with(MARKER_FILTER);
+            if is_marker || parts.is_local() || TopicFilter::try_from(Arc::clone(&text)).is_err() {
+                continue;
             }
+            // The messages of a group that is known went to its other members.
+            may_miss |= !parts.shared || !router.has_group(&text);
+            let route =
+                Route { narrow: parts.narrow, since: *since, group: parts.shared.then_some(text) };
+            filters.get_or_insert_with(parts.filter, SmallVec::new).push(route);
+            oldest = Some(oldest.map_or(*since, |oldest| oldest.min(*since)));
         }
-        let missed = AtomicBool::new(false);
+        let missed = AtomicBool::new(!may_miss);
         Some(Self { node: late.origin, known: late.known, since: oldest?, filters, missed, warned })
     }
 
-    /// Whether a message that this node accepted then and there was wanted.
-    pub(crate) fn wants(&self, topic: &str, at: Millis, whence: &Whence<'_>) -> bool {
-        let admits =
-            |(narrow, since): &(Narrow, Millis)| *since <= at && narrow.admits(whence, true);
-        let mut wanted = false;
-        self.filters.filters_matching(topic, |routes| wanted |= routes.iter().any(admits));
-        wanted
+    /// Who wanted a message at that node when it was accepted, and has not had it.
+    pub(crate) fn owed(&self, kept: &Kept, whence: &Whence<'_>) -> Option<ForwardTargets> {
+        let mut targets = ForwardTargets::default();
+        self.filters.filters_matching(kept.message.topic.as_str(), |routes| {
+            let wanted = |it: &&Route| it.since <= kept.at && it.narrow.admits(whence, true);
+            for route in routes.iter().filter(wanted) {
+                match &route.group {
+                    None => targets.plain = !kept.sent.contains(&self.node),
+                    Some(group) if kept.groups.contains(group) => {}
+                    Some(group) => targets.groups.push(Arc::clone(group)),
+                }
+            }
+        });
+        targets.groups.sort_unstable();
+        targets.groups.dedup();
+        (targets.plain || !targets.groups.is_empty()).then_some(targets)
     }
 
     /// Counts, once for all shards, that messages are gone which may have been wanted. A node that was
@@ -139,7 +164,9 @@ impl NodeShared {
     /// Gives late routes to the router and to the shards; whether those have something to do.
     pub(crate) fn add_late_routes(&self, late: &LateRoutes, now: Millis) -> bool {
         let warned = self.late.warned_of(late.origin, now);
-        let Some(notice) = Notice::of(late, warned).map(Arc::new) else { return false };
+        let Some(notice) = Notice::of(late, &self.router, warned).map(Arc::new) else {
+            return false;
+        };
         let filters: Vec<&str> = late.routes.iter().map(|(filter, _)| filter.as_str()).collect();
         let mut waiting = self.late.waiting.lock();
         self.late.count.fetch_add(1, Ordering::Release);

@@ -12,6 +12,7 @@ use verge_mqtt_proto::message::Message;
 
 use super::{LateWindow, NOTICES_MAX, Notice};
 use crate::ledger::Counters;
+use crate::router::ForwardTargets;
 use crate::shared::NodeShared;
 
 const CLASSES: usize = Class::ALL.len();
@@ -34,6 +35,8 @@ pub(crate) struct Kept {
     pub(crate) at: Millis,
     /// Nodes that it went to for all their subscribers.
     pub(crate) sent: SmallVec<[NodeKey; 2]>,
+    /// The shared subscriptions and work queues that had it.
+    pub(crate) groups: Vec<Arc<str>>,
 }
 
 /// The messages of a shard.
@@ -112,12 +115,12 @@ impl Recent {
         true
     }
 
-    /// Offers `send` the next messages that did not go to the node of a notice, urgent classes first; it
-    /// says whether they go now. Returns how many did.
+    /// Offers `send` the next messages for a notice, urgent classes first; it says for whom they go now.
+    /// Returns how many did.
     pub(crate) fn step(
         &mut self,
         counters: &Counters,
-        mut send: impl FnMut(&Notice, &Kept) -> bool,
+        mut send: impl FnMut(&Notice, &Kept) -> Option<ForwardTargets>,
     ) -> usize {
         let (mut looked, mut sent, mut sent_bytes) = (0, 0, 0);
         while let Some((notice, ranges)) = self.owed.front_mut() {
@@ -128,10 +131,11 @@ impl Recent {
                 }
                 for number in range {
                     let (kept, bytes) = &mut class.kept[number - class.first];
-                    if !kept.sent.contains(&notice.node) && send(notice, kept) {
-                        kept.sent.push(notice.node);
-                        *bytes += size_of::<NodeKey>();
-                        class.bytes += size_of::<NodeKey>();
+                    if let Some(targets) = send(notice, kept) {
+                        kept.sent.extend(targets.plain.then_some(notice.node));
+                        kept.groups.extend(targets.groups);
+                        class.bytes -= std::mem::replace(bytes, kept.bytes());
+                        class.bytes += *bytes;
                         (sent, sent_bytes) = (sent + 1, sent_bytes + *bytes);
                     }
                     looked += 1;
@@ -201,8 +205,9 @@ impl Messages {
 impl Kept {
     /// About how much memory it takes.
     fn bytes(&self) -> usize {
-        let Self { message, sent, .. } = self;
-        let own = size_of::<Self>() + size_of::<Message>() + size_of_val(&sent[..]);
+        let Self { message, sent, groups, .. } = self;
+        let lists = size_of_val(&sent[..]) + size_of_val(&groups[..]);
+        let own = size_of::<Self>() + size_of::<Message>() + lists;
         own + message.queue_bytes() + message.publisher.len()
     }
 }

@@ -2,17 +2,20 @@
 
 use std::sync::Arc;
 
+use smallvec::SmallVec;
 use verge_model::{Extent, Mutation, Now, Reach};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
+use verge_storage::record::MessageRecord;
 
 use super::Planner;
 use crate::late::recent::{Kept, Recent};
 use crate::late::{LateWindow, Notice};
 use crate::record::{ForwardRecord, message_to_record};
-use crate::router::ForwardTargets;
 use crate::router::narrow::Whence;
+use crate::router::{ForwardTargets, RemoteMatch};
+use crate::rules::Interest;
 use crate::shard::api::ShardConfig;
 use crate::shared::NodeShared;
 use crate::topic_policy::Scope;
@@ -39,21 +42,52 @@ impl Planner {
         self.recent.is_some() && qos != QoS::AtMostOnce && topic.rules.scope != Scope::Node
     }
 
-    /// Keeps a message that is about to be forwarded. Routes that its topic was matched with may have come
-    /// late: what is older goes first then. Returns whether that put rows into `batch`.
-    pub(crate) fn keep_recent(
-        &mut self,
+    /// Adds the groups and work queues of this node that get a message to this topic.
+    #[inline]
+    pub(super) fn add_local_groups(
+        &self,
+        topic: &Topic,
+        message: &Message,
+        groups: &mut Vec<Arc<str>>,
+    ) {
+        for group in topic.matches.locals.iter().filter_map(|found| found.share.as_ref()) {
+            groups.push(group.shared_text());
+        }
+        if topic.interest == Interest::Stores && self.shared.work.is_on() {
+            let queues = self.shared.work.of_topic(message.topic.as_str());
+            groups.extend(queues.iter().map(|queue| queue.share_group.shared_text()));
+        }
+    }
+
+    /// A message that is about to be forwarded, with all who get it. `groups` have had it before.
+    #[inline]
+    pub(crate) fn kept(
+        &self,
         topic: &Topic,
         message: &Arc<Message>,
         extent: Extent,
+        mut groups: Vec<Arc<str>>,
         now: Now,
-        batch: &mut Batch,
-    ) -> bool {
+    ) -> Kept {
+        let mut sent = SmallVec::new();
+        self.add_local_groups(topic, message, &mut groups);
+        for RemoteMatch { node, targets, .. } in &topic.matches.remotes {
+            if targets.plain && !Mutation::MadeUpThoughSent.is_on() {
+                sent.push(*node);
+            }
+            if !targets.groups.is_empty() {
+                groups.extend_from_slice(&targets.groups);
+            }
+        }
+        Kept { message: Arc::clone(message), extent, at: now.mono, sent, groups }
+    }
+
+    /// Keeps it. Routes that its topic was matched with may have come late: what is older goes first
+    /// then. Returns whether that put rows into `batch`.
+    #[inline]
+    pub(crate) fn keep_recent(&mut self, kept: Kept, now: Now, batch: &mut Batch) -> bool {
         let Some(recent) = &mut self.recent else { return false };
-        let whole = topic.matches.remotes.iter().filter(|remote| remote.targets.plain);
-        let whole = whole.filter(|_| !Mutation::MadeUpThoughSent.is_on());
-        let sent = whole.map(|remote| remote.node).collect();
-        recent.keep(Kept { message: Arc::clone(message), extent, at: now.mono, sent });
+        recent.keep(kept);
         recent.take_notices(&self.shared) && self.make_up(now, batch)
     }
 
@@ -69,27 +103,35 @@ impl Planner {
         sent > 0
     }
 
-    /// Appends a message to the log of a node, if its late routes want it.
-    fn send_late(&self, notice: &Notice, kept: &Kept, now: Now, batch: &mut Batch) -> bool {
-        let Kept { message, extent, at, .. } = kept;
+    /// Appends a message to the log of a node, if its late routes want it. Returns for whom.
+    fn send_late(
+        &self,
+        notice: &Notice,
+        kept: &Kept,
+        now: Now,
+        batch: &mut Batch,
+    ) -> Option<ForwardTargets> {
+        let Kept { message, extent, .. } = kept;
         let places = &self.shared.places;
         let area = || places.area_of_message(message, extent.position);
-        if !notice.wants(message.topic.as_str(), *at, &Whence::of_area(&|| true, &area, places))
-            || self.warning_in(message).is_some_and(|area| !places.serves(notice.node, area))
+        let targets = notice.owed(kept, &Whence::of_area(&|| true, &area, places))?;
+        let is_concerned = |area| places.serves(notice.node, area) || !targets.groups.is_empty();
+        if !self.warning_in(message).is_none_or(is_concerned)
             || self.shared.own_clock.is_expired(message, now)
             || !self.within(message, *extent).holds(notice.node, false)
         {
-            return false;
+            return None;
         }
-        let reach = if message.retain { extent.reach } else { Reach::Mesh };
+        // The value was spread when it was accepted, and a group is not sent it as retained.
+        let retain = message.retain && targets.plain;
         let record = ForwardRecord {
-            targets: ForwardTargets { plain: true, ..ForwardTargets::default() },
-            message: message_to_record(message),
-            extent: Extent { reach, ..*extent },
+            targets,
+            message: MessageRecord { retain, ..message_to_record(message) },
+            extent: Extent { reach: if retain { extent.reach } else { Reach::Mesh }, ..*extent },
             crosses: false,
             routes: Some(notice.known.unwrap_or_default()),
         };
         batch.append_forward(notice.node, message.class, record.encode());
-        true
+        Some(record.targets)
     }
 }

@@ -10,7 +10,6 @@ use verge_storage::Batch;
 use super::{Plan, Planner};
 use crate::record::{message_from_afar, message_to_record};
 use crate::router::Match;
-use crate::rules::Interest;
 use crate::topic_policy::Scope;
 use crate::topics::Topic;
 use crate::unrouted::Row;
@@ -33,19 +32,14 @@ impl Planner {
         extent: Extent,
         batch: &mut Batch,
     ) -> bool {
+        let mut groups = Vec::new();
+        self.add_local_groups(topic, message, &mut groups);
         // Warnings are replicated records, and repair brings them.
         let Some(log) = self.unrouted.as_mut().filter(|_| self.attachment.is_none()) else {
             return false;
         };
         let (locals, shared) = (&topic.matches.locals, &self.shared);
         let plain = locals.iter().filter(|found| found.share.is_none());
-        let mut groups = Vec::from_iter(
-            locals.iter().filter_map(|found| Some(found.share.as_ref()?.shared_text())),
-        );
-        if topic.interest == Interest::Stores {
-            let queues = shared.work.of_topic(message.topic.as_str());
-            groups.extend(queues.iter().map(|queue| queue.share_group.shared_text()));
-        }
         let sessions = plain.map(|found| found.session.0).collect();
         let row = Row { message: message_to_record(message), extent, sessions, groups };
         log.add(&row, shared.next_queue_seq(), &shared.unrouted, batch)
@@ -87,7 +81,8 @@ impl Planner {
             self.follow_with_kept(&message, is_due, now, batch, &mut plan);
         }
         if self.keeps(&topic, message.qos) {
-            plan.stored |= self.keep_recent(&topic, &message, extent, now, batch);
+            let kept = self.kept(&topic, &message, extent, groups.clone(), now);
+            plan.stored |= self.keep_recent(kept, now, batch);
         }
         self.forward(&matches, &message, extent, batch, &mut plan);
         self.spread_retained(&matches, &message, extent, batch, &mut plan);

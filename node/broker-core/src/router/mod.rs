@@ -341,6 +341,12 @@ impl Router {
         found.is_some_and(|group| group.is_awake(&table.remotes))
     }
 
+    /// Whether a group, named by its whole filter, has a member anywhere.
+    pub(crate) fn has_group(&self, group: &str) -> bool {
+        let parts = FilterParts::of(group);
+        self.table.read().entry(parts.filter).is_some_and(|it| it.group(parts.text).is_some())
+    }
+
     /// Whether a member of a group, named by its whole filter, is connected here. `None` if the
     /// group has no member here, or takes only this node's publications.
     #[must_use]

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use verge_mqtt_proto::TopicFilter;
 
 /// The filter of every marker begins with this. Clients cannot subscribe to such a group.
-pub(super) const MARKER_FILTER: &str = "$SYS/members/";
+pub(crate) const MARKER_FILTER: &str = "$SYS/members/";
 
 /// Whether a group has a connected member at a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -117,6 +117,10 @@ impl Running {
         run_until(net, flow, start + from);
         let before = Spent::until_now(pids, flow.counts.delivered);
         run_until(net, flow, start + to);
+        // Many large messages that share a connection's time arrive together. Without one there is no figure.
+        while flow.counts.delivered == before.delivered && now() < start + to + DRAIN {
+            run_until(net, flow, now() + 20 * MS);
+        }
         flow.end();
         spent.add(&before, &Spent::until_now(pids, flow.counts.delivered));
         self.drain(PAUSE);

@@ -3,12 +3,13 @@
 //! The session continues without the segment and loses what only that segment held. The shard
 //! counts segments, because the number of lost messages is unknown. With session replicas, or
 //! if the node is back with an empty disk, it first
-//! [asks other nodes](crate::shard::handover::recovery_request) for the data. If the node does
-//! return with its disk, it reminds the owner of the segment as any
-//! [source](crate::shard::handover::source) does, and the messages arrive late.
+//! [asks other nodes](crate::shard::handover::recovery_request) for the data, and waits for absent
+//! ones until a replica is found. If the node does return with its disk, it reminds the owner of the
+//! segment as any [source](crate::shard::handover::source) does, and the messages arrive late.
 
 use verge_model::{Claim, NodeKey, Now};
 
+use super::recovery_request::await_backup;
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
 
@@ -47,6 +48,9 @@ impl Shard {
         self.shared.arrivals.forget(no);
         if let Some(moves) = self.sessions.get_mut(&no).and_then(|it| it.moving.kept()) {
             moves.forget_arrival();
+        }
+        if await_backup(self, no, log, now) {
+            return;
         }
         self.shared.counters.handover_forgotten(1);
         tracing::info!(log = %log, "dropped a log segment that its node does not have any more");

@@ -3,8 +3,8 @@
 //! Connected clients go first, spread evenly over a period to avoid a connection storm. Offline
 //! sessions follow as fast as other nodes accept them. The shard
 //! [offers](crate::shard::handover::offer) a session before it redirects the client, but redirects
-//! at once if the session ends with its connection. It also redirects clients that connect
-//! meanwhile. A session that no node accepts stays here: it is served while this node runs, remains
+//! a client whose session ends with its connection as soon as it has taken its backlog. It also
+//! redirects clients that connect meanwhile. A session that no node accepts stays here: it is served while this node runs, remains
 //! on disk otherwise, and is pulled by the node that its client next connects to.
 
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ use crate::parked::Counted;
 use crate::places::{ANY_LISTENER, Next};
 use crate::shard::api::{ConnId, SessionNo, ShardConfig, ShardIndex};
 use crate::shard::connection::Phase;
-use crate::shard::{Shard, Timer};
+use crate::shard::{Session, Shard, Timer};
 use crate::shared::NodeShared;
 
 /// How often the next ones are told.
@@ -36,6 +36,9 @@ const STORED_AT_ONCE: usize = 64;
 
 /// How long a node that did not take a session is asked for no other.
 const REST: Duration = Duration::from_secs(1);
+
+/// A client whose backlog cannot move is redirected once it has acknowledged nothing for so long.
+const BACKLOG_STALLED: Duration = Duration::from_secs(2);
 
 /// Nodes that rest, at most: the last ones that refused.
 const RESTING_MAX: usize = 16;
@@ -169,6 +172,14 @@ impl Draining {
     }
 }
 
+/// Whether the client is taking queued messages that no other member of a group could have instead.
+fn takes_backlog(session: &Session, now: Now) -> bool {
+    let queue = &session.outbound;
+    queue.len() > queue.inflight_len()
+        && queue.front().is_none_or(|next| next.share.is_none())
+        && queue.last_progress().is_some_and(|at| now.mono < at + BACKLOG_STALLED)
+}
+
 impl Shard {
     /// Whether neither clients nor sessions are taken.
     pub(super) fn takes_nobody(&self) -> bool {
@@ -251,7 +262,7 @@ impl Shard {
         let Some(next) = next else { return false };
         if self.can_be_offered(no) {
             self.offer(no, next, now);
-        } else if is_durable {
+        } else if is_durable || self.sessions.get(&no).is_some_and(|it| takes_backlog(it, now)) {
             return false;
         } else {
             draining.told += 1;

@@ -49,6 +49,9 @@ const ASKED_AT_ONCE_MAX: usize = 1_024;
 /// How long others are asked for the log of a node that was forgotten.
 const FORGOTTEN_WAIT: Duration = Duration::from_secs(2);
 
+/// How often a search that waits for an absent backup node is reviewed.
+const BACKUP_WAIT: Duration = Duration::from_secs(5);
+
 /// The search at other nodes for a log whose own node does not answer.
 #[derive(Debug, Default)]
 pub(crate) struct Search {
@@ -64,6 +67,8 @@ pub(crate) struct Search {
     taken: Vec<TakenLog>,
     /// When the log is given up: its node was forgotten.
     pub(crate) ends: Option<Millis>,
+    /// The session goes on without the segment, whose replica may be at a node that is absent.
+    awaits_backup: bool,
 }
 
 impl Search {
@@ -267,4 +272,33 @@ impl Shard {
             }
         }
     }
+}
+
+/// Keeps a lost segment open while a node that may hold its replica has not been asked. Returns false if
+/// there is none. A node with another disk does not know which node was its backup.
+pub(super) fn await_backup(shard: &mut Shard, no: SessionNo, fragment: Claim, now: Now) -> bool {
+    let Shard { shared, peers, sessions, .. } = shard;
+    let segment = sessions.get_mut(&no).and_then(|it| it.moving.segment_mut(fragment));
+    let search = segment.and_then(|it| it.search.as_mut());
+    let Some(search) = search.filter(|_| shared.copies.are_made()) else { return false };
+    let is_absent = |node: &NodeKey| {
+        *node != fragment.node && !peers.contains(node) && shared.places.in_region(*node)
+    };
+    let may_be_absent = search.backup.is_none()
+        && !shared.places.is_abroad(fragment.node)
+        && (shared.unrouted.lacks_routes() || shared.peers().iter().any(is_absent));
+    // A node has been linked, or has answered, since the last review.
+    let has_news = search.awaits_backup && search.rounds < ROUNDS_MAX;
+    if !may_be_absent && !has_news {
+        return false;
+    }
+    (search.awaits_backup, search.rounds) = (true, ROUNDS_MAX);
+    search.ends = Some(now.mono + BACKUP_WAIT);
+    match Vec::from_iter(search.only.iter().copied()) {
+        _ if !has_news => {}
+        only if only.is_empty() => shard.ask_all(no, fragment),
+        only => shard.ask_for_copies(no, fragment, &only),
+    }
+    shard.arm(no);
+    true
 }

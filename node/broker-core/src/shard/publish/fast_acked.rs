@@ -88,7 +88,8 @@ impl Shard {
         let message = Arc::new(message);
         if is_kept {
             let extent = self.extent_of(via.conn, inbound, topic);
-            if self.planner.keep_recent(topic, &message, extent, now, &mut self.turn.batch) {
+            let kept = self.planner.kept(topic, &message, extent, Vec::new(), now);
+            if self.planner.keep_recent(kept, now, &mut self.turn.batch) {
                 self.turn.promise(self.config.promise);
             }
         }

@@ -232,7 +232,8 @@ impl Shard {
                 if is_unknown && are_heard {
                     self.doubt_pointer(&client);
                 }
-                if !is_living && !complete {
+                // A first node with an empty disk cannot know whether it has a mesh.
+                if !is_living && (!complete || self.shared.peers().is_empty()) {
                     self.tell_all_regions(&client);
                 }
             }

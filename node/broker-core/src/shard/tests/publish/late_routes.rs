@@ -32,8 +32,22 @@ fn what_was_accepted_since_a_route_is_wanted_is_forwarded_once() {
         comes(&bed, filter, since);
         bed.mail(0, Mail::LateRoutes);
     }
-    assert_eq!(forwarded(&bed), ["went", "1", "2"]);
-    assert_eq!(counted(&bed), (2, 0));
+    assert_eq!(forwarded(&bed), ["went", "1", "2", "for a group"]);
+    assert_eq!(counted(&bed), (3, 0));
+}
+
+#[test]
+fn a_group_gets_what_went_to_none_of_its_members() {
+    let (mut bed, client) = node(LateWindow::default());
+    let since = bed.now;
+    publish(&mut bed, client, post("t", "to nobody").q1(1));
+    bed.shared.router.set_remote(NodeKey(8), &["$share/g/t"], &[]);
+    publish(&mut bed, client, post("t", "to another member").q1(1));
+    for _ in 0..2 {
+        comes(&bed, "$share/g/t", since);
+        bed.mail(0, Mail::LateRoutes);
+    }
+    assert_eq!(forwarded(&bed), ["to nobody"]);
 }
 
 #[test]
