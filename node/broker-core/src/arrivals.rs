@@ -18,9 +18,13 @@
 //! If the session left this node and returned, the older segment may be local. It receives late
 //! messages only; all new ones go to the session itself.
 //!
+//! A mark is [stored] while older segments are open, since a message may be later than a restart.
+//!
 //! A cross-region message is planned again on its way and carries nothing about its first sender's
 //! routes. For a session that also changed region, timestamps decide until everything in transit
 //! has arrived (`shard/handover/cross_region.rs`).
+
+mod stored;
 
 use std::collections::VecDeque;
 
@@ -29,7 +33,9 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use verge_mesh_proto::RouteHead;
 use verge_model::UnixMillis;
 use verge_mqtt_proto::{TopicFilter, matches};
+use verge_storage::Batch;
 
+pub(crate) use self::stored::SEGMENTS_PATIENT;
 use crate::router::parts::FilterParts;
 use crate::shard::api::SessionNo;
 
@@ -55,29 +61,43 @@ struct Known {
     left: FxHashMap<SessionNo, SessionNo>,
     /// Those of the logs that are there still.
     logs: FxHashSet<SessionNo>,
+    /// The marks that have a row.
+    stored: FxHashMap<SessionNo, RouteHead>,
+    /// How far this node's route operations had come after the hub's last turn.
+    own_head: RouteHead,
 }
 
 impl Arrivals {
     /// The owner of a session has said what it is: it is served here from now on.
-    pub(crate) fn note(&self, no: SessionNo) {
+    pub(crate) fn note(&self, no: SessionNo, is_durable: bool, batch: &mut Batch) {
         let mut known = self.0.write();
         if known.marks.contains_key(&no) {
             return;
         }
-        known.marks.insert(no, None);
-        known.order.push_back(no);
-        if known.order.len() > ARRIVALS_MAX
-            && let Some(oldest) = known.order.pop_front()
-        {
-            known.forget(oldest);
+        known.add(no, None, batch);
+        if is_durable {
+            // Its mark will be no earlier. Stored with the session, this needs no commit of its own.
+            let earliest = RouteHead { seq: known.own_head.seq + 1, ..known.own_head };
+            known.stored.insert(no, earliest);
+            known.store(no, batch);
         }
     }
 
+    pub(crate) fn note_own_head(&self, head: RouteHead) {
+        self.0.write().own_head = head;
+    }
+
     /// A session is about to subscribe to something beyond `filters`.
-    pub(crate) fn wants_more(&self, no: SessionNo, filters: impl FnOnce() -> Vec<TopicFilter>) {
+    pub(crate) fn wants_more(
+        &self,
+        no: SessionNo,
+        filters: impl FnOnce() -> Vec<TopicFilter>,
+        batch: &mut Batch,
+    ) {
         let mut known = self.0.write();
-        if known.marks.contains_key(&no) {
-            known.brought.entry(no).or_insert_with(filters);
+        if known.marks.contains_key(&no) && !known.brought.contains_key(&no) {
+            known.brought.insert(no, filters());
+            known.store(no, batch);
         }
     }
 
@@ -119,8 +139,13 @@ impl Arrivals {
     }
 
     /// The session ended, or not all of its older logs are waited for: it takes what comes.
-    pub(crate) fn forget(&self, no: SessionNo) {
-        self.0.write().forget(no);
+    pub(crate) fn forget(&self, no: SessionNo, batch: &mut Batch) {
+        self.0.write().forget(no, batch);
+    }
+
+    /// All older segments of a session have closed, so nothing that was routed before it came is left.
+    pub(crate) fn settle(&self, no: SessionNo, batch: &mut Batch) {
+        self.0.write().delete(no, batch);
     }
 
     /// Whether a session was elsewhere for who knew this node's routes up to here.
@@ -154,7 +179,18 @@ impl Arrivals {
 }
 
 impl Known {
-    fn forget(&mut self, no: SessionNo) {
+    fn add(&mut self, no: SessionNo, mark: Option<RouteHead>, batch: &mut Batch) {
+        self.marks.insert(no, mark);
+        self.order.push_back(no);
+        if self.order.len() > ARRIVALS_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.forget(oldest, batch);
+        }
+    }
+
+    fn forget(&mut self, no: SessionNo, batch: &mut Batch) {
+        self.delete(no, batch);
         self.marks.remove(&no);
         self.crossed.remove(&no);
         self.brought.remove(&no);
@@ -169,25 +205,25 @@ mod tests {
 
     #[test]
     fn a_session_was_elsewhere_for_who_does_not_know_its_mark() {
-        let arrivals = Arrivals::default();
+        let (arrivals, batch) = (Arrivals::default(), &mut Batch::new());
         let head = |incarnation, seq| RouteHead { incarnation, seq };
         let (first, other) = (SessionNo(1), SessionNo(2));
         arrivals.mark(first, head(1, 1));
         assert!(!arrivals.came_after(first, head(1, 0)), "it was never elsewhere");
-        arrivals.note(first);
+        arrivals.note(first, false, batch);
         assert!(arrivals.came_after(first, head(9, 9)), "its mark is nobody's yet");
         arrivals.mark(first, head(1, 5));
         arrivals.mark(first, head(1, 7));
-        arrivals.note(first);
+        arrivals.note(first, false, batch);
         assert!(arrivals.came_after(first, head(1, 4)));
         assert!(!arrivals.came_after(first, head(1, 5)));
         assert!(!arrivals.came_after(first, head(2, 0)), "of a later life");
         assert!(!arrivals.came_after(other, head(1, 0)));
         for no in 2..2 + ARRIVALS_MAX as u64 {
-            arrivals.note(SessionNo(no));
+            arrivals.note(SessionNo(no), false, batch);
         }
         assert!(!arrivals.came_after(first, head(1, 0)), "the oldest are forgotten");
-        arrivals.forget(other);
+        arrivals.forget(other, batch);
         assert!(!arrivals.came_after(other, head(1, 0)));
     }
 }

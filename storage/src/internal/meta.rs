@@ -60,7 +60,11 @@ pub const CLOCK_STEPS: Rows = Rows { prefix: b"clock-steps", is_data: false };
 /// Messages that were accepted before the node knew its mesh's routes.
 pub const UNROUTED: Rows = Rows { prefix: b"unrouted/", is_data: true };
 
-const ALL: [Rows; 20] = [
+/// Since when a session whose older segments are open has been at this node.
+pub const ARRIVALS: Rows = Rows { prefix: b"arrival/", is_data: false };
+
+const ALL: [Rows; 21] = [
+    ARRIVALS,
     UNROUTED,
     STARTS,
     COPIED,

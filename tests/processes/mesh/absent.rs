@@ -113,6 +113,37 @@ fn new_nodes_keep_messages_for_other_regions_while_a_regional_node_is_off() {
 }
 
 #[test]
+fn a_message_that_is_later_than_a_move_and_a_restart_does_not_come_twice() {
+    let site = Site::new();
+    let [r, mut a, mut b] = road(&site, []);
+    let mut car = subscriber(&r, &a);
+    let mut native = Client::v5("native");
+    native.connect(b.mqtt);
+    native.subscribe("t", AtLeastOnce);
+    routed(&a, "t", &b);
+    b.kill();
+    publish(&a, 0..1);
+    receive(&mut car, 0..1);
+    a.kill();
+    b.start();
+    // Longer than a session remembers what it has completed.
+    car.work(millis(11_000));
+    publish(&r, 1..2);
+    receive(&mut car, 1..2);
+    car.disconnect();
+    assert!(car.connect_patiently(b.mqtt));
+    car.subscribe("other", AtLeastOnce);
+    b.kill();
+    b.start();
+    a.start();
+    assert!(native.connect_patiently(b.mqtt));
+    native.work_until("late message", |native| native.has_received("0"));
+    assert!(car.connect_patiently(b.mqtt));
+    publish(&a, 2..3);
+    receive(&mut car, 2..3);
+}
+
+#[test]
 fn a_unit_that_boots_behind_a_cut_backfills_a_group_that_it_did_not_know() {
     let site = Site::new();
     let [r, mut a, b] = road(&site, []);

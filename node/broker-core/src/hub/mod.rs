@@ -103,6 +103,8 @@ pub struct Hub {
     barrier: u16,
     /// The batch whose end lets this hub pass.
     own_barrier: Option<Ticket>,
+    /// The head of its routes as shards were last told it.
+    shared_head: verge_mesh_proto::RouteHead,
     deliveries: Vec<Vec<Delivery>>,
     outputs: Actions<HubAction>,
 }
@@ -176,6 +178,7 @@ impl Hub {
             file_sink: None,
             barrier: 0,
             own_barrier: None,
+            shared_head: <_>::default(),
             outputs: Actions::new(),
         };
         this.core.open_channels();
@@ -187,6 +190,10 @@ impl Hub {
             this.set_reachable(member.node_id.key(), false);
         }
         this.restore_buddy();
+        this.share_route_head();
+        if let Err(error) = this.shared.arrivals.restore(this.shared.store(), &mut this.batch) {
+            tracing::error!(%error, "arrival marks cannot be read; late messages may repeat");
+        }
         let groups = this.core.own_routes().filter(|route| route.starts_with(SHARE_PREFIX));
         for group in groups.map(str::to_owned).collect::<Vec<_>>() {
             this.announce_presence(&group, Now::default());
@@ -538,6 +545,7 @@ impl Hub {
             self.review_routes(now);
         }
         self.restate(now);
+        self.share_route_head();
         let is_open = !self.batch.is_empty() || !self.durable.is_empty();
         if is_open && !self.may_gather(now.mono) {
             let ticket = Ticket(self.next_ticket);

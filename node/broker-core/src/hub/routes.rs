@@ -30,6 +30,15 @@ impl Hub {
         }
     }
 
+    /// Tells shards how far the route operations are, for the marks of [arrivals](crate::arrivals).
+    #[inline]
+    pub(super) fn share_route_head(&mut self) {
+        let head = self.core.route_head();
+        if std::mem::replace(&mut self.shared_head, head) != head {
+            self.shared.arrivals.note_own_head(head);
+        }
+    }
+
     /// Brings a group's [marker](crate::router::presence) up to date.
     pub(super) fn announce_presence(&mut self, group: &str, now: Now) {
         let is_plain = self.shared.work.of_group(group).is_none();

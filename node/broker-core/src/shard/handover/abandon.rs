@@ -45,7 +45,7 @@ impl Shard {
             self.serve_without_owner(no, true, now);
         }
         // What was planned for it alone will not come by its segment.
-        self.shared.arrivals.forget(no);
+        self.shared.arrivals.forget(no, &mut self.turn.batch);
         if let Some(moves) = self.sessions.get_mut(&no).and_then(|it| it.moving.kept()) {
             moves.forget_arrival();
         }

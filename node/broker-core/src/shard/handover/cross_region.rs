@@ -18,7 +18,7 @@ impl Shard {
     /// A session has come, and said nothing of its routes yet.
     pub(in crate::shard) fn note_arrival(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
-        self.shared.arrivals.note(no);
+        self.shared.arrivals.note(no, session.is_durable(), &mut self.turn.batch);
         let logs = &session.moving.segments;
         let abroad = logs.keys().find(|log| self.shared.places.is_abroad(log.node));
         let stay_open = logs.values().all(|log| log.import.routed_again().is_none());

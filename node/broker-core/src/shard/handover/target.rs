@@ -14,6 +14,7 @@ use verge_model::{Claim, ClientKey, Mutation, NodeKey, Now};
 use super::machine::{MoveEvent, Registry, Routes, SegmentEvent, Source};
 use super::segment::Segment;
 use super::state::Pace;
+use crate::arrivals::SEGMENTS_PATIENT;
 use crate::router::parts::FilterParts;
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo, Side};
@@ -26,10 +27,6 @@ use crate::shard::turn::Effect;
 /// How long after the last import a message that comes by a second way is still recognised,
 /// beyond the linger of the old owner's routes.
 pub(in crate::shard) const SEEN_BEYOND_LINGER: Duration = Duration::from_secs(10);
-
-/// Older segments of a session that may stay open for messages of nodes that are away. The registry
-/// has room for twice as many, and each costs a frame whenever the session moves.
-pub(super) const SEGMENTS_PATIENT: usize = verge_mesh_proto::ENTRY_FRAGMENTS_MAX / 2;
 
 /// Keeps a CONNECT that waits for the registry replicas from spinning if `handover.unreachable_wait` is 0.
 const TOKEN_WAIT_MIN: Duration = Duration::from_millis(100);
@@ -406,7 +403,7 @@ impl Shard {
         let hasty = moves.segments.len().saturating_sub(SEGMENTS_PATIENT);
         if hasty > 0 {
             // Not all that was planned elsewhere comes by the older segments.
-            self.shared.arrivals.forget(no);
+            self.shared.arrivals.forget(no, &mut self.turn.batch);
             moves.forget_arrival();
         }
         for (place, (fragment, segment)) in moves.segments.iter_mut().enumerate() {
@@ -439,6 +436,7 @@ impl Shard {
             moves.seen.until = Some(now.mono + linger);
             moves.straight.clear();
             self.importing.remove(&no);
+            self.shared.arrivals.settle(no, &mut self.turn.batch);
         }
         session.hold();
         let moves = session.moving.change();

@@ -167,7 +167,7 @@ impl Shard {
             self.recall(no, now);
         }
         let Some(mut session) = self.sessions.remove(&no) else { return };
-        self.shared.arrivals.forget(no);
+        self.shared.arrivals.forget(no, &mut self.turn.batch);
         self.late.remove(&no);
         self.note_drained(no, now);
         for filter in session.subscriptions.keys() {
@@ -303,7 +303,7 @@ impl Shard {
         let Some(last) = due.pop() else { return };
         if !due.is_empty() {
             // It stands for them, and takes what is late however old that is.
-            self.shared.arrivals.forget(last);
+            self.shared.arrivals.forget(last, &mut self.turn.batch);
         }
         // One whose routes have gone lacks what came since: what it got now would overtake that.
         // One whose client left before its header came was never owed anything.

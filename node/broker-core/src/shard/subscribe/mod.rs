@@ -262,7 +262,8 @@ impl Shard {
             && !session.has_subscription(tag, filter)
             && !Mutation::AllLeftToOlderLogs.is_on()
         {
-            self.shared.arrivals.wants_more(no, || session.wanted().cloned().collect());
+            let brought = || session.wanted().cloned().collect();
+            self.shared.arrivals.wants_more(no, brought, &mut self.turn.batch);
         }
         let existed = if tag.is_control() {
             self.subscribe_on_control(no, filter, subscription)
