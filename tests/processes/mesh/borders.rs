@@ -107,3 +107,47 @@ fn a_session_begun_while_the_old_region_could_not_be_asked_gets_the_old_queue() 
         vehicle.take().is_some_and(|message| message.text() == "left behind")
     });
 }
+
+#[test]
+fn relays_with_strict_replicas_do_not_wait_for_each_other() {
+    const COUNT: usize = 50;
+    let site = Site::new();
+    let start = |name: &str, join: &[&Node]| {
+        let node = site.mesh_node(name, "regional", join);
+        let mut node = node.with(["session.copies=2", "session.copies_promise=strict"]);
+        node.args(["--region", &name[..1]]);
+        node.started()
+    };
+    // A node keeps the relay that it hears first, so each of `a` gets another of `b`.
+    let a1 = start("a1", &[]);
+    let b1 = start("b1", &[&a1]);
+    let first = subscribed("first", &b1);
+    wanted_beyond(&a1, FILTER, "region b");
+    let b2 = start("b2", &[&a1]);
+    let second = subscribed("second", &b2);
+    routed(&b2, FILTER, &b1);
+    routed(&b1, FILTER, &b2);
+    b1.signal("STOP");
+    let a2 = start("a2", &[&a1]);
+    wanted_beyond(&a2, FILTER, "region b");
+    b1.signal("CONT");
+    let nodes = [&a1, &a2, &b1, &b2];
+    linked(&nodes);
+    let mut operators = [&a1, &a2].map(|at| {
+        let mut operator = Client::v5(&at.name).with_clean_start();
+        operator.connect(at.mqtt);
+        operator
+    });
+    for _ in 0..COUNT {
+        for operator in &mut operators {
+            operator.publish("commands/go", "", QoS::AtLeastOnce);
+            operator.step(millis(1));
+        }
+    }
+    for mut vehicle in [first, second] {
+        (0..2 * COUNT).for_each(|_| drop(vehicle.next()));
+    }
+    until("nothing waits in a forward log", || {
+        nodes.iter().all(|node| node.metric("verge_custody_held", "forward_log_messages") == 0)
+    });
+}

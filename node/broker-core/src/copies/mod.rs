@@ -177,8 +177,12 @@ pub struct Elsewhere {
 
 impl Elsewhere {
     pub(crate) fn of(batch: &Batch) -> Self {
+        Self::of_ops(batch.ops())
+    }
+
+    pub(crate) fn of_ops(ops: &[Op]) -> Self {
         let mut this = Self::default();
-        for op in batch.ops() {
+        for op in ops {
             match op {
                 Op::Append { log: LogKey::Forward { peer, class }, .. } => {
                     let log = (*peer, *class);

@@ -40,7 +40,11 @@ impl Hub {
         if class == Class::Copies {
             self.accept_copy(CopiedLog { origin, log_id }, record);
         } else {
+            let first = self.batch.ops().len();
             let plan = self.plan_from_afar(origin, record, again, now);
+            if self.shared.copies.is_strict() {
+                self.note_relayed(origin, first);
+            }
             self.deliver_from_afar(plan.deliveries, again);
             for (to, class, record) in plan.transients {
                 self.send_transient(to, class, record);

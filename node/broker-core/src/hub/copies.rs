@@ -16,7 +16,7 @@
 //! Every other peer, including a former backup node, is told once per incarnation that it holds no
 //! replicas of this node.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use verge_mesh_proto::Lane;
@@ -26,10 +26,10 @@ use verge_storage::key::{CopiedLog, KeyRange};
 use verge_storage::store::SCAN_ROWS_MAX;
 use verge_storage::{Batch, Family, LogKey};
 
-use super::{Custody, Hub, HubOutput};
+use super::Hub;
+use crate::copies;
 use crate::copies::record::{self, CopyWriter};
-use crate::copies::{self, Elsewhere};
-use crate::shard::api::{CopyMail, CopySaid, Mail, ShardIndex, Ticket};
+use crate::shard::api::{CopyMail, CopySaid, Mail};
 
 /// How often it is looked whether there is a buddy, and a living one.
 const WATCH_PERIOD: Duration = Duration::from_millis(500);
@@ -42,7 +42,7 @@ const CHOOSE_AFTER: Duration = Duration::from_secs(1);
 const REPLACE_AFTER: Duration = Duration::from_secs(5);
 
 /// How long a backup node that is up may store none of its changes before it counts as dead.
-const STALLED_AFTER: Duration = Duration::from_secs(10);
+pub(super) const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// Changes that wait for a dead buddy where there is no other node; with more it is told all when it is
 /// back, which is less.
@@ -77,8 +77,6 @@ pub(super) struct Buddy {
     stored_at: Millis,
     /// Peers that know what they have.
     told: BTreeSet<NodeKey>,
-    /// What waits until it is elsewhere, by shard, and last the hub's own; oldest first.
-    awaited: Vec<VecDeque<Awaited>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -94,27 +92,15 @@ enum Stage {
     Whole(NodeKey, u64),
 }
 
-/// A batch that is stored here.
-#[derive(Debug)]
-struct Awaited {
-    /// Where the copies of its rows are in the log for a buddy; `None`: it has none.
-    copied: Option<(Option<NodeKey>, u64)>,
-    /// What it added to logs for others, and is not in their custody.
-    logs: Vec<(NodeKey, Class, u64)>,
-    what: Waits,
-}
-
-#[derive(Debug)]
-enum Waits {
-    /// A shard, to be told.
-    Shard(Ticket),
-    /// Custody of what others forwarded.
-    Custody(Vec<Custody>),
-}
-
 impl Buddy {
     pub(super) fn poll_timeout(&self) -> Millis {
         self.due
+    }
+
+    /// The backup node if it was sent all sessions, and the place of its log at which it has them.
+    pub(super) fn whole(&self) -> Option<(NodeKey, u64)> {
+        let Stage::Whole(node, place) = self.stage else { return None };
+        Some((node, place))
     }
 
     fn node(&self) -> Option<NodeKey> {
@@ -131,8 +117,6 @@ impl Buddy {
 impl Hub {
     /// Goes on with the buddy of the last life, if that had all.
     pub(super) fn restore_buddy(&mut self) {
-        let shards = usize::from(self.config.shards);
-        self.buddy.awaited = (0..=shards).map(|_| VecDeque::new()).collect();
         if let Some(buddy) = self.shared.copies.buddy() {
             // It was told all in an earlier incarnation; what it has not taken is in its log.
             self.buddy.stage = Stage::Whole(buddy, 0);
@@ -334,81 +318,9 @@ impl Hub {
             // Of a buddy that was replaced.
             (CopySaid::Passed(_) | CopySaid::Filled(_), _) => {}
             (CopySaid::Await { shard, ticket, elsewhere }, _) => {
-                self.wait_for(usize::from(shard.0), &elsewhere, Waits::Shard(ticket));
+                self.await_for_shard(shard, ticket, &elsewhere);
             }
         }
-    }
-
-    /// Says custody of what is stored here when it is safe, which under `strict` means elsewhere too.
-    pub(super) fn say_custody(&mut self, custody: Vec<Custody>, elsewhere: &Elsewhere) {
-        let (copies, messages): (Vec<_>, Vec<_>) =
-            custody.into_iter().partition(|(_, _, class, _)| *class == Class::Copies);
-        // Two nodes that have copies of each other would wait for each other.
-        for (origin, log_id, class, seq) in copies {
-            self.core.custody(origin, log_id, class, seq);
-        }
-        if messages.is_empty() {
-            return;
-        }
-        let own = usize::from(self.config.shards);
-        let in_order = self.buddy.awaited.get(own).is_none_or(VecDeque::is_empty);
-        if !self.shared.copies.is_strict() || (elsewhere.is_nothing() && in_order) {
-            for (origin, log_id, class, seq) in messages {
-                self.core.custody(origin, log_id, class, seq);
-            }
-            return;
-        }
-        self.wait_for(own, elsewhere, Waits::Custody(messages));
-    }
-
-    fn wait_for(&mut self, line: usize, elsewhere: &Elsewhere, what: Waits) {
-        let place = |peer, class| self.core.log_place(peer, class).last;
-        let copied = elsewhere.sessions.then(|| {
-            let buddy = self.shared.copies.buddy();
-            (buddy, buddy.map_or(0, |buddy| place(buddy, Class::Copies)))
-        });
-        let logs = elsewhere.logs.iter().map(|(peer, class)| (*peer, *class, place(*peer, *class)));
-        let awaited = Awaited { copied, logs: logs.collect(), what };
-        self.buddy.awaited[line].push_back(awaited);
-    }
-
-    /// Lets go what is elsewhere by now, each line in its order.
-    pub(super) fn release_awaited(&mut self) {
-        for line in 0..self.buddy.awaited.len() {
-            while let Some(mut first) = self.buddy.awaited[line].pop_front() {
-                if !self.is_elsewhere(&mut first) {
-                    self.buddy.awaited[line].push_front(first);
-                    break;
-                }
-                match first.what {
-                    Waits::Shard(ticket) => {
-                        let to = ShardIndex(u16::try_from(line).expect("a shard's line"));
-                        let mail = Mail::Copy(CopyMail::Copied(ticket));
-                        self.outputs.push_back(HubOutput::Mail { to, mail });
-                    }
-                    Waits::Custody(custody) => {
-                        for (origin, log_id, class, seq) in custody {
-                            self.core.custody(origin, log_id, class, seq);
-                        }
-                    }
-                }
-            }
-        }
-    }
-
-    fn is_elsewhere(&self, awaited: &mut Awaited) -> bool {
-        let core = &self.core;
-        // For a node that is found dead this one keeps it; whoever takes its sessions over asks.
-        awaited.logs.retain(|(peer, class, seq)| {
-            core.log_place(*peer, *class).acked < *seq && core.is_up(*peer)
-        });
-        let Some((at, seq)) = &mut awaited.copied else { return awaited.logs.is_empty() };
-        let Stage::Whole(buddy, all) = self.buddy.stage else { return false };
-        let place = core.log_place(buddy, Class::Copies);
-        if *at != Some(buddy) {
-            (*at, *seq) = (Some(buddy), place.last);
-        }
-        place.acked >= all.max(*seq) && awaited.logs.is_empty()
     }
 
     /// Changes the copies of another node's sessions.

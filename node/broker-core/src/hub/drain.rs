@@ -15,7 +15,7 @@ impl Hub {
     /// Takes what the core has to say.
     pub(super) fn drain(&mut self, now: Now) {
         self.take_peer_clocks(now);
-        self.release_awaited();
+        self.release_withheld(now);
         self.watch_trails(now);
         self.pace_stored_sessions();
         while let Some(event) = self.core.poll_channel() {

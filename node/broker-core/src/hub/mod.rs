@@ -23,6 +23,7 @@ mod repair;
 pub(crate) mod reports;
 pub(crate) mod restate;
 mod routes;
+mod strict;
 mod take_back;
 #[cfg(test)]
 mod tests;
@@ -91,6 +92,7 @@ pub struct Hub {
     overtaken: Overtaken,
     taken_back: TakenBack,
     buddy: Buddy,
+    withheld: strict::Withheld,
     live: Live,
     trails: Trails,
     components: Components,
@@ -119,8 +121,10 @@ struct WhenDurable {
     /// What is handed out even if it is not.
     live: Deliveries,
     custody: Vec<Custody>,
-    /// What must be at other nodes before custody is said.
-    elsewhere: Elsewhere,
+    /// Under `strict`, whether it changes sessions, whose replicas must be stored before custody is said.
+    changes_sessions: bool,
+    /// Under `strict`, the logs whose next nodes must have stored it too.
+    relayed: strict::Relayed,
     /// The node whose copies begin with it.
     begun: Option<NodeKey>,
     /// The node that is told all sessions with it.
@@ -170,6 +174,7 @@ impl Hub {
             overtaken: Overtaken::default(),
             taken_back: TakenBack::default(),
             buddy: Buddy::default(),
+            withheld: <_>::default(),
             live: Live::default(),
             trails: Trails::default(),
             full: <_>::default(),
@@ -396,7 +401,7 @@ impl Hub {
         match result {
             Ok(()) => {
                 self.mail_deliveries(durable.deliveries);
-                self.say_custody(durable.custody, &durable.elsewhere);
+                self.say_custody(durable.custody, durable.changes_sessions, durable.relayed, now);
                 if let Some(buddy) = durable.begun {
                     self.copies_begun(buddy);
                 }
@@ -551,7 +556,7 @@ impl Hub {
             let ticket = Ticket(self.next_ticket);
             self.next_ticket += 1;
             if self.shared.copies.is_strict() {
-                self.durable.elsewhere = Elsewhere::of(&self.batch);
+                self.durable.changes_sessions = Elsewhere::of(&self.batch).sessions;
             }
             self.shared.copies.mirror(&mut self.batch);
             self.promise = self.shared.copies.promise(&self.batch, self.promise);
