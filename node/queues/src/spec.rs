@@ -48,7 +48,7 @@ pub struct Spec {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Overflow {
-    /// It refuses a publisher that can be told, and drops the messages of others.
+    /// It refuses a publisher that can be told, and keeps the acknowledged messages of others.
     Reject,
     /// It drops the new message.
     DropNewest,

@@ -3,6 +3,7 @@
 //! The store keeps the logs, goes on with the writes before the damage, and takes a new log id, so that
 //! peers do not take its state for the latest. Marker files make each step survive a crash.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,8 +24,8 @@ const FOUND: &str = "found";
 /// Its owner has yet to recover.
 const RENEWED: &str = "renewed";
 
-/// Looks for damage before RocksDB replays the logs and deletes them.
-pub(crate) fn keep_if_damaged(dir: &Path) -> io::Result<()> {
+/// The numbers and names of a directory's logs, oldest first.
+pub(crate) fn logs(dir: &Path) -> io::Result<Vec<(u64, OsString)>> {
     let mut logs = Vec::new();
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
@@ -32,6 +33,12 @@ pub(crate) fn keep_if_damaged(dir: &Path) -> io::Result<()> {
         logs.extend(number.map(|number| (number, name)));
     }
     logs.sort();
+    Ok(logs)
+}
+
+/// Looks for damage before RocksDB replays the logs and deletes them.
+pub(crate) fn keep_if_damaged(dir: &Path) -> io::Result<()> {
+    let logs = logs(dir)?;
     let check = |found, (_, name): &(_, _)| wal::check(File::open(dir.join(name))?, found);
     // RocksDB names a file that cannot be read.
     if logs.iter().try_fold(Finding::Intact, check).ok() != Some(Finding::Damaged) {
@@ -44,6 +51,21 @@ pub(crate) fn keep_if_damaged(dir: &Path) -> io::Result<()> {
         fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop))?;
     }
     tracing::error!(kept = %kept.display(), "the write-ahead log is damaged, and this disk has lost the writes after the damage");
+    note_found(dir)
+}
+
+/// Treats a store that has opened with less than was [synced](crate::watermark) like one with a damaged log.
+pub(crate) fn note_if_behind(dir: &Path, db: &DB, synced: u64) -> io::Result<()> {
+    if db.latest_sequence_number() >= synced || dir.join(FOLDER).join(FOUND).exists() {
+        return Ok(());
+    }
+    tracing::error!(dir = %dir.display(), "the write-ahead log (*.log) was removed or truncated, and this disk has lost synced writes");
+    note_found(dir)
+}
+
+fn note_found(dir: &Path) -> io::Result<()> {
+    let kept = dir.join(FOLDER);
+    fs::create_dir_all(&kept)?;
     File::create(kept.join(FOUND))?;
     File::open(&kept)?.sync_all()?;
     File::open(dir)?.sync_all()

@@ -31,6 +31,7 @@ mod standstill;
 mod store;
 mod wal;
 mod watch;
+mod watermark;
 mod writer;
 
 pub use backup::renew;

@@ -81,7 +81,10 @@ impl RocksStore {
         let opening = Opening::new(config);
         opening.refuse_unknown_families()?;
         damaged_log::keep_if_damaged(dir).map_err(|error| error::create(&error, dir))?;
+        let synced = crate::watermark::expected(dir);
         let db = opening.open()?;
+        damaged_log::note_if_behind(dir, &db, synced)
+            .map_err(|error| error::create(&error, dir))?;
         damaged_log::renew_if_damaged(&db, config, new_log_id)?;
         let get = |key: &[u8]| get_meta(&db, key);
         let boot = identity::boot(dir, node_id, (new_log_id, config.first_life), get)?;
@@ -98,6 +101,7 @@ impl RocksStore {
             }
             store.look_after();
         }
+        store.watermark.begin(dir);
         Ok(store)
     }
 

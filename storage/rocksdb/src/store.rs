@@ -43,6 +43,7 @@ pub struct RocksStore {
     pub(crate) deleted: AtomicU64,
     pub(crate) room: Room,
     pub(crate) writes: crate::hang::Writes,
+    pub(crate) watermark: crate::watermark::Watermark,
     /// Reads that had failed at the last looks.
     pub(crate) reads: Mutex<Reads>,
     // Apart from `committing`, so that readers of bounds do not wait for an fsync.
@@ -67,6 +68,7 @@ impl RocksStore {
             deleted: AtomicU64::new(0),
             room: Room::default(),
             writes: <_>::default(),
+            watermark: <_>::default(),
             reads: Mutex::default(),
             logs: RwLock::new(logs),
         }
@@ -107,6 +109,9 @@ impl RocksStore {
         };
         match written {
             Ok(()) => {
+                if sync {
+                    self.watermark.note_synced(&db);
+                }
                 self.writes.recover(&self.health);
                 self.deleted.fetch_add(deleted, Ordering::Relaxed);
                 Ok(Some(self.logs.write().adopt(applied)))

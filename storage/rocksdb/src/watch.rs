@@ -66,8 +66,10 @@ impl RocksStore {
         };
         let has_failed = match self.committing.try_lock_for(COMMIT_LONG) {
             Some(failed) if failed.is_some() => true,
-            Some(_locked) => {
+            Some(locked) => {
                 self.writes.recover(&self.health);
+                drop(locked);
+                self.review_watermark();
                 false
             }
             None => {
@@ -87,6 +89,12 @@ impl RocksStore {
         let scarce = free < self.opening.config.reserve_bytes;
         if scarce || self.queue_files() > free / FREE_PART {
             self.make_room(if scarce { ROOM_PART } else { 1 });
+        }
+    }
+
+    fn review_watermark(&self) {
+        if let Some(db) = self.watermark.has_moved().then(|| self.db().ok()).flatten() {
+            self.watermark.review(&self.opening.config.dir, &db);
         }
     }
 

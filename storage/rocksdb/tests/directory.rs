@@ -197,3 +197,23 @@ fn damage_before_valid_writes_is_a_lost_disk_and_a_torn_end_is_not() {
         assert_eq!(recoveries, u8::from(is_lost));
     }
 }
+
+#[test]
+fn a_log_that_was_removed_or_emptied_is_a_lost_disk() {
+    let harms: [fn(&Path); 3] =
+        [|_| (), |log| fs::remove_file(log).unwrap(), |log| fs::write(log, "").unwrap()];
+    for (number, harm) in harms.into_iter().enumerate() {
+        for is_first_log in [true, false] {
+            let dir = TempDir::new().unwrap();
+            let store = open(dir.path()).unwrap();
+            if !is_first_log {
+                store.write_out().unwrap();
+            }
+            commit(&store, "a");
+            store.look_after();
+            drop(store);
+            harm(&newest(dir.path(), "log"));
+            assert_eq!(open(dir.path()).unwrap().damaged_logs().is_some(), number > 0, "{number}");
+        }
+    }
+}

@@ -172,6 +172,11 @@ fn a_realm_that_has_queued_or_retained_its_quota_is_refused_and_loses_nothing() 
     office.publish("a/live", "x", QoS::ExactlyOnce);
     assert_eq!(reader.next().topic, "live", "a full realm costs a connected client nothing");
     reader.disconnect();
+    office.publish("a/live", "x", QoS::AtLeastOnce);
+    office.settle();
+    reader.connect(tenants.node.mqtt);
+    assert_eq!(reader.next().topic, "live", "nor an absent one that has less than its share");
+    reader.disconnect();
     let mut other = user("sender");
     other.connect(tenants.b);
     other.publish_with("3", "x", QoS::AtLeastOnce, true);

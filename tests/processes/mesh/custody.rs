@@ -526,3 +526,44 @@ fn a_drain_lets_a_clean_session_take_its_backlog() {
         slow.sent_to.is_some()
     });
 }
+
+#[test]
+fn a_redirected_subscriber_has_time_to_return_before_its_bound_applies() {
+    let site = Site::new();
+    let [r, a, b] = road(&site, ["queue.messages_max=20", "queue.publisher_hold_max=0s"]);
+    let mut car = subscriber(&a, &r);
+    a.ctl(["drain", "--stay"]);
+    publish(&r, 0..50);
+    assert!(car.connect(b.mqtt));
+    receive(&mut car, 0..50);
+}
+
+#[test]
+fn a_queued_retained_value_is_followed_by_one_that_replaced_it_at_qos_0() {
+    let site = Site::new();
+    let node = site.node("n").started();
+    let (mut car, mut sign) = (Client::v5("car"), Client::v5("sign"));
+    car.connect(node.mqtt);
+    car.subscribe("t", AtLeastOnce);
+    car.disconnect();
+    sign.connect(node.mqtt);
+    sign.publish_with("t", "open", AtLeastOnce, true);
+    sign.publish_with("t", "closed", verge_mqtt_proto::QoS::AtMostOnce, true);
+    sign.publish("other", "", AtLeastOnce);
+    sign.settle();
+    car.connect(node.mqtt);
+    assert_eq!([car.next().text(), car.next().text()], ["open", "closed"]);
+}
+
+#[test]
+fn a_full_work_queue_keeps_what_it_has_acknowledged_to_a_3_1_1_client() {
+    let site = Site::new();
+    let [r, _a, _b] = road(&site, []);
+    let queue = serde_json::json!({"name": "claims", "topic_filter": "t", "messages_max": 5});
+    r.post("/api/v1/queues", &queue);
+    let mut old = Client::v4("old");
+    old.connect(r.mqtt);
+    (0..20).for_each(|number| old.publish("t", &number.to_string(), AtLeastOnce));
+    old.settle();
+    holds(&r, "work_queue_messages", 20);
+}

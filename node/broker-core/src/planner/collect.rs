@@ -20,17 +20,9 @@ pub(crate) struct Collector {
     /// Those of the open batch.
     pub(crate) collected: Vec<Collected>,
     pub(crate) requests: Vec<(MessageId, Request, Option<Requester>)>,
-    admitted: Option<MessageId>,
 }
 
 impl Collector {
-    /// False if a full queue refuses the message. Otherwise no queue with that policy drops it.
-    pub(crate) fn admits(&mut self, message: &Message, shared: &NodeShared) -> bool {
-        self.admitted = Some(message.id);
-        let queues = shared.work.of_topic(message.topic.as_str());
-        !queues.iter().any(|it| it.rejects(message.queue_bytes()))
-    }
-
     #[inline(never)]
     pub(crate) fn collect_request(
         &mut self,
@@ -50,20 +42,6 @@ impl Collector {
         self.requests.push((message.id, request, None));
     }
 
-    /// Collects a message that was acknowledged earlier, so that a full queue which rejects must keep it.
-    pub(crate) fn collect_acknowledged(
-        &mut self,
-        message: &Message,
-        queues: &[Arc<Declared>],
-        shared: &NodeShared,
-        now: Now,
-        batch: &mut Batch,
-        plan: &mut Plan,
-    ) {
-        self.admitted = Some(message.id);
-        self.collect((message, queues), (shared, now), batch, plan);
-    }
-
     #[inline(never)]
     pub(crate) fn collect(
         &mut self,
@@ -77,7 +55,8 @@ impl Collector {
         }
         for queue in queues {
             let record = (&message_to_record(message), message.queue_bytes());
-            let place = (shared.next_queue_seq(), self.admitted == Some(message.id));
+            // It was not refused, so a queue that rejects must keep it.
+            let place = (shared.next_queue_seq(), message.qos != QoS::AtMostOnce);
             plan.recipients += 1;
             if let Some(collected) = queue.collect(record, place, now, batch) {
                 self.collected.push(collected);

@@ -89,7 +89,7 @@ impl Planner {
         self.keep(topic);
         let mut queues = shared.work.of_topic(name);
         queues.retain(|queue| !is_served(queue.share_group.as_str()));
-        self.collector.collect_acknowledged(&message, &queues, &shared, now, batch, &mut plan);
+        self.collector.collect((&message, &queues), (&shared, now), batch, &mut plan);
         plan
     }
 }

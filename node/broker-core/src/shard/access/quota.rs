@@ -83,6 +83,12 @@ impl Tenants {
         }
     }
 
+    /// A session's equal share of its realm's quota, in bytes.
+    fn share_of(&self, no: SessionNo) -> usize {
+        let share = |it: &Arc<Usage>| it.quota.queued_bytes_max / it.sessions.get().max(1);
+        self.members.get(&no).map_or(usize::MAX, share)
+    }
+
     /// Whether the queues of a session's realm seem to be full.
     pub(in crate::shard) fn seems_full(&self, no: SessionNo) -> bool {
         self.members
@@ -146,7 +152,7 @@ impl Shard {
     }
 
     /// Returns an entry that may be queued. It is dropped, as by a full queue, if its realm is full,
-    /// its client is offline, and its publisher could not be refused.
+    /// the session has its share and no client, and its publisher could not be refused.
     #[inline(never)]
     pub(in crate::shard) fn within_quota(
         &mut self,
@@ -159,6 +165,7 @@ impl Shard {
         }
         let session = self.sessions.get(&no)?;
         if self.tenants.seems_full(no)
+            && session.outbound.bytes() > self.tenants.share_of(no)
             && is_droppable(session, &entry, &self.shared)
             && self.policy_of(no, &entry) != QueuePolicy::Reject
         {

@@ -134,7 +134,10 @@ pub(in crate::shard) fn send_inflight(
     let parts = parts_of(&entry.message, entry, Some(packet_id), dup, now);
     let Message { class, payload, retain, .. } = &*entry.message;
     let is_written = write_publish(conn, stream, *class, &mut parts.to_publish(), Some(payload));
-    if *retain && session.moving.notes_last_values() {
+    if *retain
+        && (session.moving.notes_last_values()
+            || session.sends_outdated(&entry.message, shared, now))
+    {
         session.note_last_value(packet_id, dup, shared, now, &mut turn.batch);
         turn.when_durable(Effect::Arm(session.no));
     }

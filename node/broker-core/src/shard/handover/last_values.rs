@@ -1,17 +1,19 @@
-//! Makes a moving subscriber end with each topic's kept value, by whichever path older ones come.
+//! Makes a subscriber end with each topic's kept value, by whichever path older ones come.
 //!
 //! The session notes a retained publication that it sends if a newer one is kept. After it has given up
 //! order it notes every one, because the client may have had a value that this node has yet to learn.
 //! If the kept value then neither follows nor waits in the queue, it is sent again. A sealed segment does
 //! so too, until it closes: by then every earlier publication has reached its node.
 //!
-//! For sessions that stay, [the hub](crate::hub::restate) does the same.
+//! A session that stays keeps its order, so it notes only a publication whose successor cannot be in its
+//! queue. For publications that reach its node late, [the hub](crate::hub::restate) does the same.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use verge_mesh_proto::handover::TransferEntry;
 use verge_model::{Hlc, Millis, Now};
+use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::OrderKey;
 use verge_mqtt_proto::{PacketId, QoS, TopicName};
 use verge_storage::internal::meta::LAST_VALUES;
@@ -78,6 +80,23 @@ impl Moving {
 }
 
 impl Session {
+    /// Whether a retained publication that is being sent may be the last of its topic, and is outdated.
+    pub(in crate::shard) fn sends_outdated(
+        &self,
+        sent: &Message,
+        shared: &NodeShared,
+        now: Now,
+    ) -> bool {
+        let kept = shared.retained.get(sent.topic.as_str());
+        let Some(kept) = kept.filter(|kept| kept.stamp > sent.stamp) else { return false };
+        let may_be_queued = kept.message.as_deref().is_some_and(|newer| {
+            newer.qos != QoS::AtMostOnce && !shared.own_clock.has_passed(newer, now.wall)
+        });
+        // A full queue may have dropped it. One that is just being stored comes by itself.
+        let is_last = self.outbound.len() == self.outbound.inflight_len();
+        !may_be_queued || is_last && kept.stamp.wall() + SOON < now.wall
+    }
+
     /// The retained publication in flight under `id` has been written to the client.
     #[cold]
     pub(in crate::shard) fn note_last_value(

@@ -268,6 +268,9 @@ impl Shard {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.pending = None;
         session.moving.change().state.apply(MoveEvent::Offered);
+        if offer.away_secs == 0 {
+            self.holds.note_redirected(no, now.mono);
+        }
         self.park(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let away = Duration::from_secs(u64::from(offer.away_secs));

@@ -76,7 +76,11 @@ impl Shard {
         let usage = conn.and_then(|conn| conn.usage().cloned());
         let deferral = Deferral { delay, provenance: self.authz.origin(conn), usage };
         let Some(stored) = self.take_later(admitted, draft, deferral, now) else {
-            return self.refuse_publish(via, no, publish, ReasonCode::QuotaExceeded, now);
+            // While none waits, it is one that the node would never take.
+            return match self.shared.extensions.delayed.waiting() {
+                (0, _) => self.refuse_publish(via, no, publish, ReasonCode::QuotaExceeded, now),
+                _ => refusal::for_now(self, via, no, publish, now),
+            };
         };
         if let Some(promise) = promise.filter(|_| stored) {
             self.turn.promise(promise);

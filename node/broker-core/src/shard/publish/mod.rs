@@ -277,7 +277,7 @@ impl Shard {
         let from = Some((via.conn, publish.dup));
         if has_rules && self.is_work_queue_full(&message, via.conn) {
             self.planner.keep(topic);
-            return self.refuse_publish(via, no, publish, ReasonCode::QuotaExceeded, now);
+            return refusal::for_now(self, via, no, publish, now);
         }
         let mut extent = self.extent_of(via.conn, publish, &topic);
         extent.position = position.or(extent.position);

@@ -9,7 +9,7 @@ use verge_warnings::accept::Refusal as WarningRefusal;
 
 use crate::admission::Refusal;
 use crate::shard::Shard;
-use crate::shard::api::logged;
+use crate::shard::api::{SessionNo, logged};
 use crate::shard::connection::streams::api::Via;
 
 enum Response {
@@ -132,5 +132,21 @@ fn unsigned(
     match cause == Unverified::Overloaded {
         true => Response::TryLater,
         false => Response::Code(ReasonCode::NotAuthorized),
+    }
+}
+
+/// Refuses a message for which there will be room later. A 3.1.1 client is disconnected without an
+/// acknowledgement, and so sends it again.
+pub(super) fn for_now(
+    shard: &mut Shard,
+    via: Via,
+    no: SessionNo,
+    publish: &InboundPublish<'_>,
+    now: Now,
+) {
+    let can_be_told = shard.conns.get(&via.conn).is_some_and(|conn| conn.version().is_v5());
+    match publish.packet_id.filter(|_| !can_be_told) {
+        Some(packet_id) => shard.refuse_in_order(via, publish.qos, packet_id, now),
+        None => shard.refuse_publish(via, no, publish, ReasonCode::QuotaExceeded, now),
     }
 }

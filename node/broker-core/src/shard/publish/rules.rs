@@ -22,12 +22,18 @@ use crate::shard::publish::{Source, refusal};
 use crate::shard::turn::Effect;
 
 impl Shard {
-    /// Whether a full work queue refuses a message, which it does only if the client can be told.
-    pub(super) fn is_work_queue_full(&mut self, message: &Message, from: ConnId) -> bool {
-        self.shared.work.is_on()
+    /// Whether a full work queue refuses a message. A 3.1.1 client can only be disconnected, so its
+    /// messages are kept beyond the bound while there is memory.
+    pub(super) fn is_work_queue_full(&self, message: &Message, from: ConnId) -> bool {
+        let work = &self.shared.work;
+        let can_be_told = || self.conns.get(&from).is_some_and(|conn| conn.version().is_v5());
+        work.is_on()
             && message.qos != QoS::AtMostOnce
-            && self.conns.get(&from).is_some_and(|conn| conn.version().is_v5())
-            && !self.planner.collector.admits(message, &self.shared)
+            && (can_be_told() || self.shared.memory.is_full())
+            && work
+                .of_topic(message.topic.as_str())
+                .iter()
+                .any(|it| it.rejects(message.queue_bytes()))
     }
 
     /// Records that a validation has refused a message. `from` is its connection and DUP flag.

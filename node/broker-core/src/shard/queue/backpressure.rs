@@ -60,6 +60,8 @@ pub(in crate::shard) struct Holds {
     lags: BTreeMap<SessionNo, Lag>,
     /// Sessions that lost their connection while they were awaited, and until when they are expected.
     expected: BTreeMap<SessionNo, Millis>,
+    /// Sessions that came ahead of a client that was redirected here, and until when it counts as making progress.
+    redirected: BTreeMap<SessionNo, Millis>,
     /// Connections that wait, by the session they wait for. Each waits once.
     held: BTreeMap<SessionNo, Vec<ConnId>>,
     /// Sessions whose queue is full.
@@ -87,6 +89,7 @@ impl Holds {
             owed: BTreeMap::new(),
             lags: BTreeMap::new(),
             expected: BTreeMap::new(),
+            redirected: BTreeMap::new(),
             held: BTreeMap::new(),
             full: BTreeMap::new(),
             half_full: BTreeSet::new(),
@@ -109,6 +112,19 @@ impl Holds {
     /// Whether this session was awaited until it lost its connection a moment ago.
     pub(super) fn is_expected(&self, no: SessionNo, now: Millis) -> bool {
         self.expected.get(&no).is_some_and(|until| now < *until)
+    }
+
+    /// Another node has offered a session whose client was still connected.
+    pub(in crate::shard) fn note_redirected(&mut self, no: SessionNo, now: Millis) {
+        // Session numbers ascend, so the first entry ends first.
+        while let Some(first) = self.redirected.first_entry().filter(|it| *it.get() <= now) {
+            first.remove();
+        }
+        self.redirected.insert(no, now + super::overflow::STUCK);
+    }
+
+    pub(super) fn is_redirected(&self, no: SessionNo, now: Millis) -> bool {
+        self.redirected.get(&no).is_some_and(|until| now < *until)
     }
 
     /// A message was added to a queue that is at least half full.

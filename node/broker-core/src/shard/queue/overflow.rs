@@ -158,7 +158,8 @@ impl Shard {
             && no.0 < self.shared.life_floor()
             && (Size::of(queue).exceeds(self.config.queue_bound())
                 || was_connected && entry.message.id.node != self.config.node);
-        if is_acknowledging || is_held_back || was_interrupted {
+        let is_redirected = session.conn.is_none() && self.holds.is_redirected(no, now.mono);
+        if is_acknowledging || is_held_back || was_interrupted || is_redirected {
             return can_be_stored(entry, &self.shared) || is_near_bound(queue, &self.config);
         }
         let is_reconnecting = session.pending.is_some()

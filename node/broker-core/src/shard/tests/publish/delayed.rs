@@ -159,6 +159,8 @@ fn security_malformed_topics_are_refused_and_their_number_is_bounded() {
     let counts = &bed.shared.extensions.counts;
     assert_eq!(counts.get(Counted::DelayedMalformed), 6);
     assert_eq!((counts.get(Counted::DelayedFull), waiting(&bed)), (1, (3, 3)));
+    bed.send(old, old.publish(post("$delayed/5/t", "m").q1(2)));
+    assert!(!bed.got(old).iter().any(|line| line.starts_with("puback")), "it must send it again");
 }
 
 #[test]
