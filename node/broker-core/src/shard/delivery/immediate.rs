@@ -37,7 +37,8 @@ impl Shard {
             Err(entry) => return Some(entry),
         };
         spare.lend(&mut conn.out);
-        let sent = if inflight.entry.stored.is_stored() {
+        // A retained one may settle what the session has noted of its topic.
+        let sent = if inflight.entry.stored.is_stored() || inflight.entry.message.retain {
             first_publish(session, conn, packet_id, turn, (tally, shared), now).is_some()
         } else {
             // Without further streams every tag's packets go to the control stream.

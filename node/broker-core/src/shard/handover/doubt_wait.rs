@@ -82,8 +82,12 @@ impl Shard {
         let id = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce);
         let is_unknown = publish.dup && id.is_some_and(|id| !session.knows_id(id, Some(publish)));
         let lacks_ids = session.moving.lacking_ids().next().is_some();
+        let is_awaiting = session.moving.hold_until.is_some() && session.is_behind();
         let doubt = &mut session.moving.change().doubt;
-        let follows = id.is_some() && doubt.keeps_order() && doubt.held.has_publish();
+        let is_later = id.is_some() && doubt.held.has_publish();
+        // While messages to the client keep their order for a segment, so do its own.
+        doubt.is_brief |= is_later && is_awaiting;
+        let follows = is_later && doubt.keeps_order();
         let waits = is_unknown || follows || doubt.held.would_overwrite(publish);
         if !waits {
             return None;
