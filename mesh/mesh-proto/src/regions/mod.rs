@@ -181,7 +181,10 @@ impl Regions {
         self.known.insert(region);
         self.speakers.insert(speaker.key(), region);
         self.touched = true;
-        self.replicas.handle_chunk(speaker.key(), chunk, fx)
+        let taken = self.replicas.handle_chunk(speaker.key(), chunk, fx);
+        // One after the other: what two say is told for the first.
+        self.hear(fx);
+        taken
     }
 
     /// By whom a region is reached.
