@@ -201,7 +201,7 @@ impl Shard {
         // session that began where nobody could be asked.
         let is_unasked = session.entry.as_ref().is_some_and(|entry| entry.is_unasked())
             && !self.takeovers.get(client).is_some_and(|it| it.replaces(ours));
-        // A clean start to which this session has given way raises its epoch when the replicas have named it.
+        // The winner may be a clean start that has already superseded our claim, and only raised its epoch.
         let is_raised = session.moving.superseded().is_some_and(|by| by.node == winner.node);
         let is_equal = winner.epoch == ours.epoch || clean && is_raised;
         let stays = match clean {
