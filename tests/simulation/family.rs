@@ -199,6 +199,8 @@ pub(crate) enum Family {
     OverlapStrict,
     /// The same in two regions, without replicas.
     OverlapAbroad,
+    /// The same in two regions, with `strict` replicas.
+    OverlapAbroadStrict,
 }
 
 /// The first seed of families of more than one region. They came later, and no plan of an earlier
@@ -292,9 +294,12 @@ pub(crate) const OVERLAPS: u64 = 28_000_000_000;
 /// The first seed of the same families with queues that are soon full, and then wait in the store.
 pub(crate) const SPILLS: u64 = 29_000_000_000;
 
+/// The first seed of overlapping faults with `strict` replicas in two regions.
+pub(crate) const STRICT_BORDERS: u64 = 30_000_000_000;
+
 impl Family {
-    pub(crate) const OVERLAPS: [Self; 3] =
-        [Self::Overlap, Self::OverlapStrict, Self::OverlapAbroad];
+    pub(crate) const OVERLAPS: [Self; 4] =
+        [Self::Overlap, Self::OverlapStrict, Self::OverlapAbroad, Self::OverlapAbroadStrict];
 
     /// Every family of nodes that keep their sessions alone.
     pub(crate) const ALL: [Self; 17] = [
@@ -354,6 +359,7 @@ impl Family {
                 Self::RushAbroadCopies,
                 Self::WideAbroad,
                 Self::OverlapAbroad,
+                Self::OverlapAbroadStrict,
                 Self::FickleAbroad,
                 Self::FickleAbroadHard,
             ]
@@ -476,7 +482,8 @@ impl Family {
     /// The families that the seeds near this one take in turn.
     pub(crate) fn around(seed: u64) -> &'static [Self] {
         match seed {
-            OVERLAPS.. => &Self::OVERLAPS[..],
+            STRICT_BORDERS.. => &Self::OVERLAPS[3..],
+            OVERLAPS.. => &Self::OVERLAPS[..3],
             SKEWS.. => &Self::SKEWED[..],
             TAKEOVERS.. => &[Self::WillsTakenOver],
             BLACKOUTS.. => &[Self::WillsOutage],
@@ -544,7 +551,9 @@ impl Family {
             || self == Self::FickleCopies
         {
             Copying::Available
-        } else if self.loses_a_node() || [Self::RushStrict, Self::OverlapStrict].contains(&self) {
+        } else if self.loses_a_node()
+            || [Self::RushStrict, Self::OverlapStrict, Self::OverlapAbroadStrict].contains(&self)
+        {
             Copying::Strict
         } else {
             Copying::Alone

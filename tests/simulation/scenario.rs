@@ -3,7 +3,7 @@
 use verge_mqtt_proto::QoS;
 
 use crate::diary::Diary;
-use crate::family::{BUSY, Family, SPILLS, WHIMS};
+use crate::family::{BUSY, Family, SPILLS, STRICT_BORDERS, WHIMS};
 use crate::fickle::{FICKLE, TOPICS};
 use crate::invariants;
 use crate::plan::Plan;
@@ -31,7 +31,7 @@ pub(crate) fn run_with(plan: &Plan, prepare: impl FnOnce(&mut World)) -> World {
     let Plan { family, seed, nodes, sites, clients, acts } = plan;
     let (family, nodes) = (*family, *nodes);
     let mut world = World::new(*seed ^ 0x5bd1_e995, sites, family, Power::of(*seed));
-    for node in world.nodes.iter_mut().filter(|_| *seed >= SPILLS) {
+    for node in world.nodes.iter_mut().filter(|_| (SPILLS..STRICT_BORDERS).contains(seed)) {
         node.queue_bound = Some([2, 4, 8][(seed / 3 % 3) as usize]);
     }
     prepare(&mut world);

@@ -6,7 +6,7 @@ use std::ops::Range;
 use crate::family::{
     ABSENCES, BLACKOUTS, BORDERS, BROWNOUTS, BUSIER, BUSY, COPIES, COUNTRY, FETCHED, Family,
     GRIDLOCKS, HASTY, JAMS, LEAVERS, NEWS, ORDER, OUTAGES, OVERLAPS, REACH, READERS, RUSH, SENT,
-    SIGNS, SKEWS, SLOW, SPILLS, STORMS, STRANDED, TAKEOVERS, WHIMS, WIDE,
+    SIGNS, SKEWS, SLOW, SPILLS, STORMS, STRANDED, STRICT_BORDERS, TAKEOVERS, WHIMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -281,6 +281,11 @@ fn queues_that_wait_in_the_store_move_whole_while_faults_overlap() {
     holds_unasked(seeds(SPILLS, SEEDS_OF_WHIMS / 2));
     // Session Present 0 lacked its mark, although an owner had not answered.
     holds_unasked(SPILLS + 95..SPILLS + 96);
+}
+
+#[test]
+fn strict_replicas_hold_in_two_regions_while_faults_overlap() {
+    holds_unasked(seeds(STRICT_BORDERS, SEEDS_OF_WHIMS / 3));
 }
 
 #[test]

@@ -123,7 +123,10 @@ impl Maker {
             Family::GroupsOffline => self.offline_members(),
             Family::WillsOutage => self.all_nodes_die(),
             Family::WillsTakenOver => self.takeovers(),
-            Family::Overlap | Family::OverlapStrict | Family::OverlapAbroad => self.overlap(),
+            Family::Overlap
+            | Family::OverlapStrict
+            | Family::OverlapAbroad
+            | Family::OverlapAbroadStrict => self.overlap(),
             Family::News => self.news(),
             Family::NewsRoaming => {
                 self.news();

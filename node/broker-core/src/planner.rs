@@ -12,6 +12,8 @@
 
 mod announce;
 mod collect;
+mod forward;
+mod groups;
 mod late;
 mod retained;
 mod unrouted;
@@ -21,33 +23,28 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use verge_model::{Circle, Class, ClientId, Extent, NodeKey, Now, Reach};
+use verge_model::{Circle, Class, ClientId, Extent, NodeKey, Now};
+use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Stored;
-use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::Batch;
 use verge_storage::key::LANE_OWN;
-use verge_storage::record::{MessageRecord, OutboxRecord};
+use verge_storage::record::OutboxRecord;
 
+pub(crate) use self::groups::{Moved, MovedMessage};
 use self::retained::SentEarly;
 use crate::admission::Admitted;
 use crate::debts::{put_delivery, put_message};
 use crate::late::recent::Recent;
-use crate::places::Places;
-use crate::record::{ForwardRecord, message_to_record};
 use crate::retained::RetainedValue;
 use crate::router::narrow::Whence;
-use crate::router::{Audience, ForwardTargets, GroupMember, Match, Matches, Origin, RemoteMatch};
+use crate::router::{Audience, Match, Matches, Origin};
 use crate::rules::Interest;
 use crate::shard::api::{Delivery, ShardIndex};
 use crate::shared::NodeShared;
 use crate::topic_policy::{RuleOutcome, Scope};
 use crate::topics::{Topic, Topics};
 use crate::unrouted::UnroutedLog;
-
-/// How often nodes without a member of a group pass a message of it on. Members have moved further
-/// every time; two nodes that each think so of the other must come to an end.
-const HOPS_MAX: u8 = 4;
 
 /// Deliveries of one message, by shard. Most messages have one; more room would be moved with it at
 /// every step.
@@ -59,47 +56,12 @@ pub struct Plan {
     /// What each session gets. Hand it out when the batch is durable.
     pub deliveries: Deliveries,
     /// Copies for other nodes that no disk holds: a message of QoS 0, encoded as a
-    /// [`ForwardRecord`].
+    /// [`ForwardRecord`](crate::record::ForwardRecord).
     pub transients: Vec<(NodeKey, Class, Bytes)>,
     /// Whether the batch holds rows for this message.
     pub stored: bool,
     /// Sessions and nodes that get the message.
     pub recipients: usize,
-}
-
-/// A message that a group gives to another member.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct MovedMessage<'a> {
-    pub(crate) message: &'a Arc<Message>,
-    pub(crate) group: &'a TopicFilter,
-    /// How often nodes have passed it on.
-    pub(crate) hops: u8,
-    /// Nodes that are not to have it.
-    pub(crate) not: &'a [NodeKey],
-}
-
-/// Where it went.
-#[derive(Debug)]
-pub(crate) enum Moved {
-    /// To a session of this node: hand it out when the batch is durable.
-    Here(ShardIndex, Delivery),
-    /// To another node, at QoS 0.
-    Transient(NodeKey, Class, Bytes),
-    /// To another node, by its log.
-    Forwarded,
-}
-
-impl Plan {
-    fn take(&mut self, moved: Moved) {
-        match moved {
-            Moved::Here(shard, delivery) => {
-                self.stored |= delivery.stored.is_stored();
-                self.deliveries.push((shard, delivery));
-            }
-            Moved::Transient(node, class, record) => self.transients.push((node, class, record)),
-            Moved::Forwarded => self.stored = true,
-        }
-    }
 }
 
 /// Plans messages. Each thread has its own, for the memory it re-uses.
@@ -400,207 +362,6 @@ impl Planner {
             tag: found.tag,
             stored: Stored::Nowhere,
             share: found.share.clone(),
-        }
-    }
-
-    /// Finds other members for groups that have none here any more.
-    fn pass_on(
-        &self,
-        message: &Arc<Message>,
-        targets: &ForwardTargets,
-        now: Now,
-        batch: &mut Batch,
-        plan: &mut Plan,
-    ) {
-        let served = |name: &str| {
-            let groups = self.matches.locals.iter().filter_map(|found| found.share.as_deref());
-            groups.into_iter().any(|group| group.as_str() == name)
-        };
-        for name in targets.groups.iter().filter(|name| !served(name)) {
-            let group = TopicFilter::try_from(Arc::clone(name)).ok();
-            let moved = group.filter(|_| targets.hops < HOPS_MAX).and_then(|group| {
-                let hops = targets.hops + 1;
-                let of = MovedMessage { message, group: &group, hops, not: &[] };
-                self.give_other(of, false, now, batch)
-            });
-            match moved {
-                Some(moved) => plan.take(moved),
-                None => self.shared.counters.share_unserved(1),
-            }
-        }
-    }
-
-    /// Gives a message of a group to another member: puts its rows into `batch`. `None` if there is
-    /// no other member, or, with `awake`, none that is connected or of a node in reach.
-    pub(crate) fn give_other(
-        &self,
-        MovedMessage { message, group, hops, not }: MovedMessage<'_>,
-        awake: bool,
-        now: Now,
-        batch: &mut Batch,
-    ) -> Option<Moved> {
-        let topic = message.topic.as_str();
-        let member = self.shared.router.choose(group, topic, &message.publisher, awake, not)?;
-        Some(self.give_to(member, MovedMessage { message, group, hops, not }, now, batch))
-    }
-
-    /// Gives a message of a group to a member: puts its rows into `batch`.
-    pub(crate) fn give_to(
-        &self,
-        member: GroupMember,
-        MovedMessage { message, group, hops, .. }: MovedMessage<'_>,
-        now: Now,
-        batch: &mut Batch,
-    ) -> Moved {
-        match member {
-            GroupMember::Here(found) => {
-                let qos = message.qos.min(found.qos);
-                let stored = found.durable && qos != QoS::AtMostOnce;
-                let delivery = Delivery {
-                    session: found.session,
-                    seq: self.shared.next_queue_seq(),
-                    message: Arc::clone(message),
-                    qos,
-                    retain: false,
-                    subscription_ids: found.subscription_ids,
-                    tag: found.tag,
-                    stored: if stored { Stored::Whole } else { Stored::Nowhere },
-                    share: found.share,
-                };
-                put_delivery(&delivery, LANE_OWN, now, batch);
-                Moved::Here(found.shard, delivery)
-            }
-            member @ (GroupMember::Node(node) | GroupMember::Region(node)) => {
-                let groups = vec![group.shared_text()];
-                let targets = ForwardTargets { plain: false, groups, hops };
-                let record = ForwardRecord {
-                    targets,
-                    // The value has been spread within its scope by the node that accepted it.
-                    message: MessageRecord { retain: false, ..message_to_record(message) },
-                    extent: Extent::default(),
-                    crosses: matches!(member, GroupMember::Region(_)),
-                    // Whoever has members there may have it.
-                    routes: None,
-                };
-                let record = record.encode();
-                self.shared.counters.forwarded(1);
-                if message.qos == QoS::AtMostOnce {
-                    return Moved::Transient(node, message.class, record);
-                }
-                batch.append_forward(node, message.class, record);
-                Moved::Forwarded
-            }
-        }
-    }
-
-    /// Sends the message to nodes and regions that want it.
-    fn forward(
-        &self,
-        matches: &Matches,
-        message: &Arc<Message>,
-        extent: Extent,
-        batch: &mut Batch,
-        plan: &mut Plan,
-    ) {
-        if matches.remotes.is_empty() {
-            return;
-        }
-        let record = message_to_record(message);
-        let within = self.within(message, extent);
-        let warning = self.warning_in(message);
-        let heads = self.shared.router.heads(matches.remotes.iter().map(|remote| remote.node));
-        for (RemoteMatch { node, is_region, targets }, routes) in matches.remotes.iter().zip(heads)
-        {
-            // A group has chosen its member, so the message must not be withheld from that node.
-            let is_concerned = |area| {
-                within.places.serves(*node, area)
-                    || matches.encircled.contains(node)
-                    || !targets.groups.is_empty()
-            };
-            if !within.holds(*node, *is_region) || !warning.is_none_or(is_concerned) {
-                continue;
-            }
-            // Whoever plans it for another region must know all that is known here.
-            let asked = message.retain || matches.positioned || *is_region;
-            let told = Extent {
-                reach: if message.retain || *is_region { extent.reach } else { Reach::Mesh },
-                position: extent.position.filter(|_| asked),
-            };
-            let (targets, message_record) = (targets.clone(), record.clone());
-            let record = ForwardRecord {
-                targets,
-                message: message_record,
-                extent: told,
-                crosses: *is_region,
-                routes,
-            };
-            self.send(*node, message, &record, batch, plan);
-        }
-    }
-
-    fn send(
-        &self,
-        node: NodeKey,
-        message: &Message,
-        record: &ForwardRecord,
-        batch: &mut Batch,
-        plan: &mut Plan,
-    ) {
-        self.shared.counters.forwarded(1);
-        let (bytes, is_owed) = match &self.attachment {
-            Some(attachment) => attachment.encode(node, record),
-            None => (record.encode(), false),
-        };
-        if message.qos == QoS::AtMostOnce && !message.retain && !is_owed {
-            plan.transients.push((node, message.class, bytes));
-        } else {
-            batch.append_forward(node, message.class, bytes);
-            plan.stored = true;
-        }
-    }
-
-    /// The nodes a message may go to.
-    fn within(&self, message: &Message, extent: Extent) -> Within<'_> {
-        let places = &self.shared.places;
-        let area = match extent.reach {
-            Reach::Mesh => Area::Mesh,
-            Reach::Node => Area::Nowhere,
-            Reach::Region => Area::Region,
-            // A message without a position is near nobody.
-            Reach::Radius(metres) => match places.position_of_message(message, extent.position) {
-                Some(centre) => Area::Circle(Circle::around(centre, metres)),
-                None => Area::Nowhere,
-            },
-        };
-        Within { places, area }
-    }
-}
-
-/// The nodes that a message may go to.
-struct Within<'a> {
-    places: &'a Places,
-    area: Area,
-}
-
-enum Area {
-    Mesh,
-    Region,
-    Circle(Circle),
-    Nowhere,
-}
-
-impl Within<'_> {
-    fn holds(&self, node: NodeKey, is_region: bool) -> bool {
-        match &self.area {
-            Area::Mesh => true,
-            Area::Region if is_region => false,
-            // Which of its nodes are near is seen to there.
-            Area::Circle(circle) if is_region => self.places.is_any_beyond(circle),
-            Area::Region => self.places.in_region(node),
-            Area::Circle(circle) => {
-                self.places.position_of(node).is_some_and(|place| circle.holds(place))
-            }
-            Area::Nowhere => false,
         }
     }
 }

@@ -180,3 +180,73 @@ fn an_emptied_first_node_merges_a_session_that_it_began_alone() {
     publish(&a, 5..10);
     receive_all(&mut car, &r, 10);
 }
+
+#[test]
+fn an_unsubscribe_holds_against_a_session_begun_at_a_node_that_was_never_heard() {
+    let site = Site::new();
+    let [mut r, mut a, mut b] = road(&site, []);
+    a.kill();
+    let mut car = subscriber(&r, &b);
+    car.subscribe("end", AtLeastOnce);
+    car.disconnect();
+    r.kill();
+    b.kill();
+    a.start();
+    let mut lost = Client::v5("subscriber");
+    assert!(!lost.connect_patiently(a.mqtt), "a knows of no session");
+    lost.subscribe("t", AtLeastOnce);
+    lost.disconnect();
+    a.kill();
+    r.start();
+    b.start();
+    linked(&[&r, &b]);
+    assert!(car.connect_patiently(r.mqtt));
+    car.unsubscribe(&["t"]);
+    a.start();
+    until("the sessions are merged", || {
+        a.list("sessions").iter().all(|session| session["state"] == "sealed")
+    });
+    let mut office = Client::v5("office");
+    office.connect(r.mqtt);
+    office.publish("t", "unwanted", AtLeastOnce);
+    office.publish("end", "end", AtLeastOnce);
+    office.settle();
+    receive_end(&mut car, &r);
+}
+
+fn receive_end(car: &mut Client, at: &Node) {
+    until("the last message has come", || {
+        if !car.is_connected() {
+            car.connect_patiently(at.mqtt);
+        }
+        car.work(millis(20));
+        car.has_received("end")
+    });
+    assert!(!car.has_received("unwanted"));
+}
+
+#[test]
+fn the_only_member_of_a_group_gets_nothing_after_it_has_moved_and_left() {
+    const GROUP: &str = "$share/g/t";
+    let site = Site::new();
+    let [r, a, b] = road(&site, []);
+    let mut car = Client::v5("member");
+    car.connect(a.mqtt);
+    car.subscribe(GROUP, AtLeastOnce);
+    car.subscribe("end", AtLeastOnce);
+    routed(&r, GROUP, &a);
+    car.disconnect();
+    assert!(car.connect(b.mqtt));
+    routed(&r, GROUP, &b);
+    car.unsubscribe(&[GROUP]);
+    until("no node routes to the group", || {
+        r.list("routes").iter().all(|route| route["filter"] != GROUP)
+    });
+    assert!(!a.list("sessions").is_empty(), "the old segment is still open");
+    let mut office = Client::v5("office");
+    office.connect(a.mqtt);
+    office.publish("t", "unwanted", AtLeastOnce);
+    office.publish("end", "end", AtLeastOnce);
+    office.settle();
+    receive_end(&mut car, &b);
+}

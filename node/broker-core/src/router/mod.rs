@@ -36,6 +36,7 @@ pub mod remote;
 pub mod shared;
 mod soles;
 pub mod subscribers;
+mod table;
 pub mod trie;
 
 #[cfg(test)]
@@ -62,18 +63,16 @@ use crate::refusals::Tried;
 use crate::shard::api::{SessionNo, ShardIndex};
 
 use self::entry::Entry;
-use self::exact::ExactFilters;
 pub(crate) use self::matches::Audience;
 use self::matches::Sources;
 pub use self::matches::{ForwardTargets, Match, Matches, Origin, RemoteMatch};
 use self::narrow::Whence;
 use self::parts::FilterParts;
 use self::presence::Presence;
-use self::remote::RemoteNodes;
 pub use self::remote::RemoteOutcome;
 use self::shared::{Ask, Chosen, Whom};
 pub use self::strategy::{GroupStrategy, Redeliver, ShareStrategy, SharedSettings};
-use self::trie::LevelTrie;
+use self::table::Table;
 
 /// Routes of another node that are changed before those who plan messages have their turn: some 100 µs.
 const REMOTE_CHANGES_AT_ONCE: usize = 256;
@@ -537,85 +536,5 @@ impl Router {
     /// Makes shards match every topic again.
     pub(crate) fn changed(&self) {
         self.generation.fetch_add(1, Ordering::Release);
-    }
-}
-
-/// What the lock guards.
-#[derive(Debug, Default)]
-struct Table {
-    exact: ExactFilters,
-    wild: LevelTrie<Box<Entry>>,
-    remotes: RemoteNodes,
-    /// Local subscriptions in `exact` and `wild`.
-    subscriptions: usize,
-}
-
-impl Table {
-    /// The entry of a filter, made if there is none; `text` gives the whole text.
-    fn entry_or_insert(
-        &mut self,
-        parts: &FilterParts<'_>,
-        text: impl FnOnce() -> Arc<str>,
-    ) -> &mut Entry {
-        let filter = parts.filter;
-        if parts::has_wildcard(filter) {
-            return self.wild.get_or_insert_with(filter, Default::default);
-        }
-        let has_prefix = filter.len() < parts.text.len();
-        self.exact.get_or_insert(filter, || if has_prefix { filter.into() } else { text() })
-    }
-
-    fn entry(&self, filter: &str) -> Option<&Entry> {
-        if parts::has_wildcard(filter) {
-            self.wild.get(filter).map(Box::as_ref)
-        } else {
-            self.exact.get(filter)
-        }
-    }
-
-    fn entry_mut(&mut self, filter: &str) -> Option<&mut Entry> {
-        if parts::has_wildcard(filter) {
-            self.wild.get_mut(filter).map(Box::as_mut)
-        } else {
-            self.exact.get_mut(filter)
-        }
-    }
-
-    /// Changes the entry of a filter, and forgets the filter if nobody wants it then.
-    fn update<R>(&mut self, filter: &str, change: impl FnOnce(&mut Entry) -> R) -> Option<R> {
-        if !parts::has_wildcard(filter) {
-            return self.exact.update(filter, change);
-        }
-        self.wild.update(filter, |entry| {
-            let result = change(entry);
-            (result, entry.is_empty())
-        })
-    }
-
-    /// Whether the route was taken: it is a filter, and not for its own node only.
-    fn add_remote(&mut self, node: NodeKey, text: Arc<str>, settings: &SharedSettings) -> bool {
-        if let Some((presence, group)) = Presence::parse(&text) {
-            self.remotes.add_marker(node, presence, group);
-            return true;
-        }
-        let Ok(filter) = TopicFilter::try_from(text) else { return false };
-        let parts = FilterParts::of(filter.as_str());
-        if parts.is_local() {
-            return false;
-        }
-        let is_exact = parts.is_bare() && !parts::has_wildcard(parts.filter);
-        if !(is_exact && self.exact.add_sole(parts.filter, node)) {
-            self.entry_or_insert(&parts, || filter.shared_text())
-                .add_remote(&parts, node, settings);
-        }
-        true
-    }
-
-    fn remove_remote(&mut self, node: NodeKey, text: &str) {
-        if let Some((presence, group)) = Presence::parse(text) {
-            return self.remotes.remove_marker(node, presence, group);
-        }
-        let parts = FilterParts::of(text);
-        self.update(parts.filter, |entry| entry.remove_remote(&parts, node));
     }
 }

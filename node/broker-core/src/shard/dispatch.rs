@@ -523,6 +523,7 @@ impl Shard {
             Body::Pull { after } => {
                 let body = Body::Pull { after };
                 let frame = HandoverFrame { client, fragment, claim, body };
+                super::handover::left_groups::withdraw(self, &frame, bytes);
                 self.handle_pull(from, frame, after, now);
             }
             Body::Routed { head, patient } => {

@@ -28,6 +28,7 @@ use crate::router::Redeliver;
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo};
 use crate::shard::delivery::screen::DENIED;
+use crate::shard::handover::left_groups;
 use crate::shard::turn::Effect;
 
 /// How old a message may be that is passed on from an older log. Where all members have left, it would go from log
@@ -188,6 +189,7 @@ impl Shard {
         if filter.share().is_none() {
             return;
         }
+        left_groups::announce(self, no, now);
         self.recall_shares(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let streams = session.streams.as_deref();

@@ -80,7 +80,10 @@ pub(super) fn encode_with(frame: &HandoverFrame, suffix: &impl Serialize) -> Byt
 }
 
 /// What follows `frame`, which was decoded from `bytes`.
-fn suffix_of<'a, T: Deserialize<'a>>(frame: &HandoverFrame, bytes: &'a [u8]) -> Option<T> {
+pub(super) fn suffix_of<'a, T: Deserialize<'a>>(
+    frame: &HandoverFrame,
+    bytes: &'a [u8],
+) -> Option<T> {
     postcard::from_bytes(bytes.get(frame.encode().len()..)?).ok()
 }
 

@@ -19,7 +19,8 @@
 //! | `unreachable` | handles a CONNECT whose owner does not answer |
 //! | `recovery_request` | asks other nodes for a silent node's session |
 //! | `storing` | stores what it has pulled |
-//! | `source` | the old owner: seal, send, delete |
+//! | `source` | the old owner: seal, remind, delete |
+//! | `sending` | sends a sealed segment's entries |
 //! | `intent` | keeps a claim that no client waits for from closing a connection |
 //! | `machine` | the phases of a move and of a segment, and all their transitions |
 //! | `state`, `segment` | a session's state while it moves, private to this folder |
@@ -31,6 +32,7 @@
 //! | `requests` | sends segment requests within the pull window |
 //! | `pull_window` | limits concurrent requests to one node |
 //! | `merge` | merges pulled entries into the session |
+//! | `left_groups` | takes older segments out of groups that the client has left |
 //! | `last_values` | repeats a retained value after an older one |
 //! | `header` | writes and reads a sealed segment's header |
 //! | `receipts`, `qos2_ids` | merge and store unreleased inbound QoS 2 packet ids |
@@ -66,6 +68,7 @@ pub mod history;
 mod hold_back;
 mod intent;
 pub(super) mod last_values;
+pub(super) mod left_groups;
 mod listing;
 mod machine;
 mod merge;
@@ -83,6 +86,7 @@ mod resume;
 pub(super) mod roaming_token;
 pub(super) mod sealed;
 mod segment;
+mod sending;
 pub(super) mod source;
 pub(super) mod state;
 pub(super) mod steer;

@@ -214,9 +214,12 @@ impl Shard {
                     let Some(session) = self.sessions.get(&no) else { return };
                     let (client, claim) = (session.client.clone(), session.claim);
                     let frame = HandoverFrame { client, fragment, claim, body };
-                    let frame = match frame.body == Body::Takeover {
-                        true => encode_with(&frame, &Intent::of(session, fragment, now)),
-                        false => frame.encode(),
+                    let frame = if frame.body == Body::Takeover {
+                        encode_with(&frame, &Intent::of(session, fragment, now))
+                    } else if matches!(frame.body, Body::Pull { .. }) {
+                        super::left_groups::encode_pull(session, &frame)
+                    } else {
+                        frame.encode()
                     };
                     self.send_handover(fragment.node, frame);
                 }

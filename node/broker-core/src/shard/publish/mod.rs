@@ -20,6 +20,7 @@
 //! | `late_routes` | backfills messages for routes that arrived late |
 //! | `locate` | finds the position of a message and of its publisher |
 //! | `publisher_id` | identifies a message's publisher for No Local |
+//! | `receipts` | recognises a repeated QoS 2 PUBLISH, and handles PUBREL |
 //! | `refusal` | answers a PUBLISH that was not admitted |
 //! | `rules` | gives messages and events to SQL rules |
 //! | `signatures` | lets a publication wait for the verification of its signature |
@@ -38,6 +39,7 @@ pub(super) mod fast_qos0;
 pub(super) mod late_routes;
 mod locate;
 pub(super) mod publisher_id;
+mod receipts;
 mod refusal;
 mod rules;
 pub(super) mod signatures;
@@ -51,7 +53,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use verge_model::{Class, Extent, Mutation, Now, UnixMillis};
 use verge_mqtt_proto::message::Message;
-use verge_mqtt_proto::session::Receipt;
 use verge_mqtt_proto::{
     AckKind, InboundPublish, KeptProperties, PacketId, QoS, ReasonCode, TopicName,
 };
@@ -548,55 +549,6 @@ impl Shard {
         for (to, class, record) in &plan.transients {
             let mail = HubMail::Transient { to: *to, class: *class, record: record.clone() };
             self.turn.outputs.push_back(Output::Hub(mail));
-        }
-    }
-
-    /// Whether a QoS 2 PUBLISH came before; it is then acknowledged again, and no more.
-    fn received_before(&mut self, via: Via, no: SessionNo, publish: &InboundPublish<'_>) -> bool {
-        let (Some(session), Some(packet_id)) = (self.sessions.get_mut(&no), publish.packet_id)
-        else {
-            return true;
-        };
-        let has_receipts = session.entry.is_some() && via.stream.is_control();
-        if has_receipts && publish.dup {
-            session.drop_stale_receipts(packet_id, publish);
-        }
-        let is_repeated =
-            matches!(session.received(via.stream, packet_id, publish.dup), Receipt::Again);
-        if is_repeated {
-            self.acknowledge_in_order(via, AckKind::Pubrec, packet_id, ReasonCode::Success);
-        } else if has_receipts {
-            session.note_receipt(packet_id, publish);
-        }
-        is_repeated
-    }
-
-    /// PUBREL. PUBCOMP lets the client use the id again, so it waits until the id is forgotten on
-    /// disk; a repetition does not pass the first.
-    pub(in crate::shard) fn handle_pubrel(
-        &mut self,
-        via: Via,
-        no: SessionNo,
-        packet_id: PacketId,
-        now: Now,
-    ) {
-        if self.config.mesh && self.holds_pubrel(via, no, packet_id, now) {
-            return;
-        }
-        let Some(session) = self.sessions.get_mut(&no) else { return };
-        let known = session.released(via.stream, packet_id);
-        let reason = if known { ReasonCode::Success } else { ReasonCode::PacketIdentifierNotFound };
-        let kind = AckKind::Pubcomp;
-        let durable = session.is_durable();
-        if known && durable {
-            self.store_released(via, no, packet_id);
-            let promise = self.conns.get(&via.conn).map(|conn| conn.listener.promise);
-            self.turn.promise(self.shared.rules.packet_id_promise(promise.unwrap_or_default()));
-        }
-        if durable && self.turn.is_waiting() {
-            self.turn.when_durable(Effect::Acknowledge { via, kind, packet_id, reason });
-        } else {
-            self.acknowledge(via, kind, packet_id, reason);
         }
     }
 }

@@ -97,11 +97,19 @@ impl Replica {
         self.changed_at = at;
         self.ended.remove(filter.as_str());
         self.note(filter.clone());
-        match (change, is_apart || self.may_be_stale) {
-            (Change::Subscribed, true) => _ = self.anew.insert(filter.clone()),
-            (Change::Subscribed | Change::Unsubscribed(Unsubscribed::Known), false) => {}
-            (Change::Unsubscribed(found), _) => _ = self.ended.insert(filter.to_string(), found),
+        match change {
+            Change::Subscribed if is_apart || self.may_be_stale => {
+                self.anew.insert(filter.clone());
+            }
+            Change::Subscribed => {}
+            // No node can know that no isolated one has served the client.
+            Change::Unsubscribed(found) => _ = self.ended.insert(filter.to_string(), found),
         }
+    }
+
+    /// Filters that the client has unsubscribed from lately. It may have subscribed again since.
+    pub(in crate::shard) fn unsubscribed(&self) -> impl Iterator<Item = &str> {
+        self.ended.keys().map(String::as_str).chain(self.entry.buried())
     }
 
     /// Whether the homes were told of all, and the header holds it.

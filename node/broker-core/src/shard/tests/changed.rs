@@ -29,9 +29,11 @@ fn what_comes_to_an_older_log_for_a_group_that_was_left_goes_to_another_member()
     let client = comes(&mut mesh, 1, &kept(), RESUMED);
     let worker = comes(&mut mesh, 1, &v5("worker"), NEW);
     mesh.at(1, |b| b.send(worker, worker.subscribe(1, want(group, 1))));
-    mesh.at(1, |b| b.send(client, client.unsubscribe(2, group)));
     let office = comes(&mut mesh, 0, &v5("office"), NEW);
+    mesh.lost = vec!["Nudge"];
     mesh.at(0, |a| a.send(office, office.publish(post("t", "job").q1(1))));
+    mesh.lost.clear();
+    mesh.at(1, |b| b.send(client, client.unsubscribe(2, group)));
     let [left, other] = [client, worker].map(|who| mesh.at(1, |b| b.got(who)));
     assert!(left.len() == 1 && other[1].starts_with("publish t"), "{left:?} {other:?}");
 }

@@ -84,6 +84,13 @@ impl RegistryEntry {
         standing
     }
 
+    /// The filters that have a tombstone.
+    #[doc(hidden)]
+    pub fn buried(&self) -> impl Iterator<Item = &str> {
+        let held = self.subscriptions.iter().map(|held| held.val);
+        held.filter(|entry| is_tombstone(entry)).map(|entry| entry.filter.as_str())
+    }
+
     /// Adds tombstones for filters that were just removed, and keeps the number of all within its limits.
     #[doc(hidden)]
     pub fn bury(&mut self, claim: Claim, ended: BTreeMap<String, Unsubscribed>, at: UnixMillis) {

@@ -1,0 +1,99 @@
+//! Tells the core, the shards and the components which peers can be reached.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use verge_mesh_proto::LinkKind;
+use verge_model::{Mutation, NodeId, NodeKey, Now};
+
+use super::Hub;
+use crate::shard::api::Mail;
+
+impl Hub {
+    /// A link came up.
+    pub fn handle_link_up(&mut self, peer: &NodeId, kind: LinkKind, addr: SocketAddr, now: Now) {
+        self.core.handle_link_up(peer, kind, addr, now);
+        self.drain(now);
+    }
+
+    /// The peer's greeting on a link.
+    pub fn handle_hello(&mut self, peer: &NodeId, kind: LinkKind, frame: Bytes, now: Now) {
+        self.core.handle_hello(peer, kind, frame, now);
+        *self.shared.custody.copies.write() = self.core.disk_copies(now.mono);
+        self.drain(now);
+        if kind == LinkKind::Fast && self.core.is_linked(peer.key(), kind) {
+            self.linked(peer.key(), now);
+            self.drain(now);
+        }
+    }
+
+    /// Frames can be sent to the peer.
+    pub(super) fn linked(&mut self, peer: NodeKey, now: Now) {
+        self.note_heard(peer);
+        self.note_versions();
+        match self.core.holds_for(peer) {
+            true => self.shared.custody.replaced.write().insert(peer),
+            false => self.shared.custody.replaced.write().remove(&peer),
+        };
+        self.set_reachable(peer, true);
+        self.mail_all(|| Mail::PeerUp(peer));
+        self.refresh_peers();
+        self.begin_repair(peer, now);
+        self.with_components(now, |all, cx| all.handle_link_up(peer, LinkKind::Fast, cx));
+    }
+
+    /// No frame reaches the peer.
+    pub(super) fn unlinked(&mut self, peer: NodeKey, now: Now) {
+        self.shared.silences.begin(peer, now.mono);
+        self.with_components(now, |all, cx| all.handle_link_down(peer, LinkKind::Fast, cx));
+        self.set_reachable(peer, false);
+        self.refresh_peers();
+        self.mail_all(|| Mail::PeerDown(peer));
+    }
+
+    /// Groups choose among nodes in reach.
+    pub(super) fn set_reachable(&self, peer: NodeKey, reachable: bool) {
+        if !Mutation::ReachNotTold.is_on() {
+            self.shared.router.set_reachable(peer, reachable);
+        }
+    }
+
+    /// The longest round trip of any link as measured now.
+    pub fn note_round_trip(&mut self, longest: std::time::Duration) {
+        self.core.note_round_trip(longest);
+    }
+
+    /// The fast link to a peer has sent data that has been unanswered for this long, or has none.
+    pub fn note_unanswered(&mut self, peer: NodeKey, time: Option<std::time::Duration>, now: Now) {
+        match time {
+            Some(time) => {
+                let since = verge_model::Millis(now.mono.0.saturating_sub(time.as_millis() as u64));
+                self.shared.silences.begin(peer, since);
+                self.core.note_silent(peer, true);
+                self.drain(now);
+            }
+            None => self.note_heard(peer),
+        }
+    }
+
+    pub(super) fn note_heard(&mut self, peer: NodeKey) {
+        if self.shared.silences.end(peer) {
+            self.core.note_silent(peer, false);
+        }
+    }
+
+    /// A dialled address turned out to be a node that is linked already.
+    pub fn handle_dial_answered(&mut self, peer: &NodeId, addr: SocketAddr, now: Now) {
+        self.core.handle_dial_answered(peer, addr);
+        self.drain(now);
+    }
+
+    /// A link went down.
+    pub fn handle_link_down(&mut self, peer: NodeKey, kind: LinkKind, now: Now) {
+        self.core.handle_link_down(peer, kind, now);
+        self.drain(now);
+        if kind == LinkKind::Fast {
+            self.unlinked(peer, now);
+        }
+    }
+}
