@@ -176,6 +176,7 @@ impl MeshCore {
             true => self.carries.appended(peer, class, seq, record),
             false => self.senders.appended(peer, class, seq, record),
         }
+        self.drop_log_if_departed(peer);
         self.settle();
     }
 

@@ -79,8 +79,7 @@ impl MeshCore {
         if !self.membership.forget(node, &mut self.fx) {
             return false;
         }
-        let kept = self.senders.custody().into_iter().filter(|held| held.peer == node);
-        let messages = kept.map(|held| held.messages).sum();
+        let messages = self.held_for(node);
         self.own_routes.forget(node);
         self.replicas.forget(node, &mut self.fx);
         self.regions.forget(node, &mut self.fx);
@@ -100,5 +99,23 @@ impl MeshCore {
         self.refresh_homes();
         self.fx.push(Output::Forgotten { node, messages });
         true
+    }
+
+    /// Drops what was routed to a node just before it was decommissioned, and committed after that.
+    #[inline]
+    pub(super) fn drop_log_if_departed(&mut self, node: NodeKey) {
+        if !self.membership.has_departed(node) {
+            return;
+        }
+        let messages = self.held_for(node);
+        if messages > 0 {
+            self.senders.forget(node, &mut self.fx);
+            self.fx.push(Output::Forgotten { node, messages });
+        }
+    }
+
+    fn held_for(&self, node: NodeKey) -> u64 {
+        let kept = self.senders.custody().into_iter().filter(|held| held.peer == node);
+        kept.map(|held| held.messages).sum()
     }
 }

@@ -236,6 +236,9 @@ impl MeshCore {
                 false => this.senders.restore(bounds),
             }
         }
+        for node in Vec::from_iter(this.membership.departed()) {
+            this.drop_log_if_departed(node);
+        }
         this.registry.restore(restored.registry);
         for info in this.membership.infos().filter(|info| info.region != this.own.region) {
             let is_home = info.role == Role::Regional && this.own.serves_clients();

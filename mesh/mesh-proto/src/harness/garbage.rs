@@ -43,6 +43,18 @@ fn a_member_that_stays_away_is_forgotten_everywhere_with_what_was_kept_for_it() 
 }
 
 #[test]
+fn a_message_that_is_committed_after_its_node_was_decommissioned_is_dropped() {
+    let mut world = settled(3, 1);
+    world.crash(1);
+    world.run(A_WHILE);
+    let gone = world.key(1);
+    world.with(0, |core, _| assert!(core.forget_node(gone)));
+    world.forward(0, 1, Class::Bulk, "late".into());
+    world.run(1_000);
+    assert_eq!(world.core(0).held_for_peers(), []);
+}
+
+#[test]
 fn who_is_cut_off_forgets_nobody_and_is_taken_in_again() {
     let mut world = settled(4, 2);
     world.want(3, "here/#");

@@ -118,4 +118,8 @@ impl Membership {
     pub(crate) fn departed(&self) -> impl Iterator<Item = NodeKey> {
         self.departed.0.keys().copied()
     }
+
+    pub(crate) fn has_departed(&self, node: NodeKey) -> bool {
+        self.departed.0.contains_key(&node)
+    }
 }

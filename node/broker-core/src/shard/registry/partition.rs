@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use rustc_hash::FxHashSet;
+use verge_mesh_proto::internal::Unsubscribed;
 use verge_model::{Mutation, NodeKey, Now};
 use verge_mqtt_proto::TopicFilter;
 
@@ -92,6 +93,12 @@ impl Shard {
                 .and_then(|it| self.conns.get(&it))
                 .map_or(now.wall, |it| it.connected_at);
             let at = self.shared.peer_clocks.common(since).unwrap_or(since);
+            let change = match change {
+                Change::Unsubscribed(_) if session.moving.may_doubt() => {
+                    Change::Unsubscribed(Unsubscribed::Unknown)
+                }
+                Change::Unsubscribed(_) | Change::Subscribed => change,
+            };
             entry.note_change(
                 filter,
                 change,

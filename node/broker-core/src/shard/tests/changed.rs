@@ -113,3 +113,26 @@ fn what_the_old_node_gets_for_a_filter_that_was_given_up_does_not_come_mqtt_3_10
         assert_eq!(topics, ["kept/1", "also/1"], "{got:?}");
     }
 }
+
+#[test]
+fn an_unsubscribe_holds_against_a_silent_owner_however_many_follow_it() {
+    const TILES: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
+    let mut mesh = linked();
+    let first = comes(&mut mesh, 0, &kept(), NEW);
+    let before = mesh.registry.clone();
+    mesh.at(0, |a| a.send(first, first.subscribe(1, want(TILES[0], 1))));
+    mesh.registry = before;
+    mesh.cut(0, 1);
+    let client = mesh.at(1, |b| b.connect(&kept()));
+    mesh.wait(3_000);
+    for tile in TILES {
+        mesh.at(1, |b| b.send(client, client.subscribe(1, want(tile, 1))));
+        mesh.at(1, |b| b.send(client, client.unsubscribe(2, tile)));
+        mesh.wait(10);
+    }
+    mesh.heal(0, 1);
+    mesh.wait(10_000);
+    mesh.at(1, |b| b.got(client));
+    mesh.at(1, |b| b.forward(1, TILES[0], "m"));
+    assert_eq!(mesh.at(1, |b| b.got(client)), [""; 0]);
+}

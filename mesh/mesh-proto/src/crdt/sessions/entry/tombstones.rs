@@ -22,8 +22,9 @@ const KEPT: u64 = 24 * 3_600_000;
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unsubscribed {
-    /// A subscription, which another owner may have made as well.
+    /// A subscription, and every earlier owner has been heard.
     Known = 0x80,
+    /// No subscription, or an earlier owner has yet to say what it has subscribed to.
     Unknown = 0x81,
 }
 
