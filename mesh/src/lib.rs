@@ -26,6 +26,7 @@ mod handshake_checks;
 mod identity;
 mod lanes;
 mod links;
+mod meter;
 mod peer;
 pub mod pem;
 pub mod pki;
@@ -46,6 +47,7 @@ pub use config::{
 pub use event::{BindError, DatagramError, LinkEvent, SendError};
 pub use identity::{IdentityError, IdentityFiles, MeshIdentity};
 pub use links::{IdentitySource, LaneInfo, LinkEvents, LinkInfo, Links};
+pub use meter::Traffic;
 pub use peer::PeerCertError;
 pub use signing::{Signer, valid_from};
 pub use stats::{LaneCount, LinkStats};

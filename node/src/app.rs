@@ -225,6 +225,10 @@ impl Node {
             .with_store(Arc::clone(&store) as Arc<dyn Store>)
             .with_doubt_max(config.handover.doubt_max.0.0)
             .with_copies(config.session.copying());
+        let has_leaves = config.mesh.is_on() && verge_service::mesh::leaves::are_used();
+        if has_leaves {
+            shared.use_leaves(config.node.role);
+        }
         shared.failed_logins.set_delay_max(config.auth.failure_delay_max.0.0);
         shared.places.set_node_range(config.v2x.node_range_m);
         stored_settings.iter().for_each(|it| shared.apply_queue_setting(it));
@@ -309,6 +313,9 @@ impl Node {
                         mesh.listeners.iter_mut().for_each(|url| *url = grant.advertised(url));
                     }
                     let mut core = MeshCore::new(mesh, mesh_restored, clock.now(), rand::random());
+                    if has_leaves {
+                        core.use_leaves(clock.now());
+                    }
                     core.prove_relayed(issuers.prover(config.mesh.verify_relayed));
                     core.obey(Arc::clone(&shared.grants));
                     core.open_settings(stored_settings, issuers);

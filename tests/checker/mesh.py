@@ -35,6 +35,7 @@ class Mesh:
                 root=root,
                 log_file=log_dir / f"{place.name}.log",
                 disk=Disk(root) if has_disks else None,
+                has_leaves=self.options.leaves,
             )
         for node in self.nodes.values():
             await node.start()

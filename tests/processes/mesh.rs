@@ -19,6 +19,7 @@ mod heal;
 mod heavy;
 mod land;
 mod large;
+mod leaves;
 mod one_broker;
 mod reach;
 mod region;

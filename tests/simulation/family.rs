@@ -5,6 +5,7 @@ use verge_broker_core::shard::api::TakeoverWill;
 
 use crate::plan::TROUBLE;
 use crate::power;
+use crate::topology::TOPOLOGY_SEEDS;
 use crate::world::SECOND;
 use crate::world::node::Waits;
 
@@ -475,13 +476,14 @@ impl Family {
 
     /// The family of a seed.
     pub(crate) fn of(seed: u64) -> Self {
+        let seed = seed % TOPOLOGY_SEEDS;
         let families = Self::around(seed);
         families[(seed % families.len() as u64) as usize]
     }
 
     /// The families that the seeds near this one take in turn.
     pub(crate) fn around(seed: u64) -> &'static [Self] {
-        match seed {
+        match seed % TOPOLOGY_SEEDS {
             STRICT_BORDERS.. => &Self::OVERLAPS[3..],
             OVERLAPS.. => &Self::OVERLAPS[..3],
             SKEWS.. => &Self::SKEWED[..],

@@ -11,6 +11,7 @@ mod diary;
 mod family;
 mod fickle;
 mod invariants;
+mod leaves;
 #[cfg(mutation)]
 mod mutations;
 mod one_broker;
@@ -24,6 +25,7 @@ mod seeds;
 mod sent;
 mod settings;
 mod shrink;
+mod topology;
 mod troubles;
 mod two_ways;
 mod world;

@@ -9,6 +9,7 @@ use verge_mqtt_proto::{ProtocolVersion, QoS};
 
 use crate::client::Terms;
 use crate::family::{COUNTRY, Family, WIDE};
+use crate::topology::{TOPOLOGY_SEEDS, Topology};
 use crate::world::{Act, MS, SECOND};
 
 /// What the topics of retained messages begin with.
@@ -29,7 +30,8 @@ pub(crate) struct Plan {
     pub(crate) family: Family,
     /// What decides all that the plan does not: latencies, and the order of what is ready at once.
     pub(crate) seed: u64,
-    /// How many nodes there are.
+    pub(crate) topology: Topology,
+    /// How many nodes have clients and faults: the first of the sites.
     pub(crate) nodes: usize,
     /// What each of them is, and where.
     pub(crate) sites: Vec<Site>,
@@ -94,6 +96,7 @@ pub(crate) struct Part {
 impl Plan {
     /// The plan of a seed.
     pub(crate) fn of(family: Family, seed: u64) -> Self {
+        let (topology, seed) = (Topology::of(seed), seed % TOPOLOGY_SEEDS);
         let mut rng = StdRng::seed_from_u64(seed ^ 0x706c_616e);
         let is_fickle = Family::FICKLE.contains(&family) || Family::OVERLAPS.contains(&family);
         let own_cast = Family::BY_TWO_WAYS.contains(&family)
@@ -117,7 +120,8 @@ impl Plan {
             Site::one_region(rng.random_range(3..=4))
         };
         let nodes = sites.len();
-        let plan = Self { family, seed, nodes, sites, clients: Vec::new(), acts: Vec::new() };
+        let plan =
+            Self { family, seed, topology, nodes, sites, clients: Vec::new(), acts: Vec::new() };
         let mut maker = Maker { rng, plan, others: Vec::new(), vehicles: Vec::new() };
         if !own_cast {
             maker.cast();
@@ -125,6 +129,7 @@ impl Plan {
         }
         maker.trouble();
         maker.plan.acts.sort_by_key(|(at, _)| *at);
+        topology.extend(&mut maker.plan.sites);
         maker.plan
     }
 
@@ -151,8 +156,8 @@ impl Plan {
 
 impl std::fmt::Display for Plan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { family, seed, nodes, sites, clients, acts } = self;
-        writeln!(f, "{family:?}, seed {seed}, {nodes} nodes")?;
+        let Self { family, seed, topology, nodes, sites, clients, acts } = self;
+        writeln!(f, "{family:?}, {topology:?}, seed {seed}, {nodes} nodes")?;
         if family.has_borders() {
             writeln!(f, "  {sites:?}")?;
         }

@@ -28,9 +28,9 @@ pub(crate) fn run(plan: &Plan) -> World {
 
 /// As [`run`], with a change to the world before its mesh forms.
 pub(crate) fn run_with(plan: &Plan, prepare: impl FnOnce(&mut World)) -> World {
-    let Plan { family, seed, nodes, sites, clients, acts } = plan;
+    let Plan { family, seed, topology, nodes, sites, clients, acts } = plan;
     let (family, nodes) = (*family, *nodes);
-    let mut world = World::new(*seed ^ 0x5bd1_e995, sites, family, Power::of(*seed));
+    let mut world = World::new(*seed ^ 0x5bd1_e995, sites, family, *topology, Power::of(*seed));
     for node in world.nodes.iter_mut().filter(|_| (SPILLS..STRICT_BORDERS).contains(seed)) {
         node.queue_bound = Some([2, 4, 8][(seed / 3 % 3) as usize]);
     }
@@ -62,7 +62,7 @@ pub(crate) fn run_with(plan: &Plan, prepare: impl FnOnce(&mut World)) -> World {
     let end = world.now + FORMING_MAX;
     let formed = world.run_while(end, |world| {
         world.clients.iter().any(|client| !client.up || !client.subscribed)
-            || world.links() < nodes * (nodes - 1)
+            || world.links() != world.links_due()
             || invariants::routes_differ(world).is_some()
             || invariants::copies_lack(world)
     });

@@ -312,7 +312,7 @@ fn every_invariant_holds_across_the_borders_of_a_country() {
 }
 
 /// Seeds of a family, unless some are asked for: those are run by the first test.
-fn holds_unasked(seeds: Range<u64>) {
+pub(crate) fn holds_unasked(seeds: Range<u64>) {
     if number("VERGE_SIM_SEED").is_none() && number("VERGE_SIM_FROM").is_none() {
         holds_for(seeds);
     }
@@ -359,7 +359,12 @@ fn holds_for(seeds: Range<u64>) {
     }
     for (plan, verdict) in &failed {
         let first = verdict.failures.first().map(String::as_str).unwrap_or_default();
-        let _ = writeln!(text, "VERGE_SIM_SEED={} {:?} {first}", plan.seed, plan.family);
+        let _ = writeln!(
+            text,
+            "VERGE_SIM_SEED={} {:?} {first}",
+            plan.topology.seed(plan.seed),
+            plan.family
+        );
     }
     assert!(failed.is_empty(), "{} of {count} seeds failed\n{text}", failed.len());
 }

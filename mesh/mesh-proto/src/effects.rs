@@ -11,9 +11,10 @@ use verge_model::NodeKey;
 use verge_storage::Batch;
 
 use crate::crdt::routes::Speaks;
+use crate::leaves::Routing;
 use crate::output::{Lane, LinkKind, Output, Ticket};
 use crate::relay_proof::Protection;
-use crate::wire::{Frame, Relayed, Word};
+use crate::wire::{Frame, LinkFrame, Relayed, Routed, Word, may_be_routed};
 
 /// Most commits whose frames wait; beyond it the oldest frames are given up, and the peers ask again.
 const COMMITS_AWAITED_MAX: usize = 65_536;
@@ -62,6 +63,7 @@ pub(crate) struct Effects {
     links: BTreeMap<NodeKey, [LinkState; 2]>,
     /// Those of them that lead by way of another node.
     ways: BTreeMap<(NodeKey, LinkKind), Way>,
+    pub(crate) routing: Routing,
     own: NodeKey,
     /// Writes of this turn.
     pub(crate) batch: Batch,
@@ -191,13 +193,28 @@ impl Effects {
             .map(|(peer, _)| *peer)
     }
 
-    /// Sends a frame; `false`: there is no link.
+    /// Whether frames about a session get to a node, on a link or through servers.
+    pub(crate) fn reaches(&self, peer: NodeKey) -> bool {
+        self.established(peer, LinkKind::Fast) || self.routing.reaches(peer)
+    }
+
+    /// Sends a frame; `false`: it cannot get there.
     pub(crate) fn send(&mut self, peer: NodeKey, lane: Lane, frame: &Frame) -> bool {
-        let up = self.established(peer, lane.link());
-        if up {
+        if self.established(peer, lane.link()) {
             self.post(peer, lane, frame.encode());
+            return true;
         }
-        up
+        self.routing.next_hop(peer).is_some() && self.route(peer, Bytes::new(), frame.encode())
+    }
+
+    /// Sends a frame through servers, with a reading of the clocks if `clock` is not empty.
+    pub(crate) fn route(&mut self, to: NodeKey, clock: Bytes, frame: Bytes) -> bool {
+        let Some(next) = self.routing.next_hop(to).filter(|_| may_be_routed(&frame)) else {
+            return false;
+        };
+        let routed = Routed { from: self.own, to, hops: 0, clock, frame };
+        self.send_encoded(next, Lane::Control, <LinkFrame>::Routed(routed).encode());
+        self.routing.reaches(to)
     }
 
     /// Sends the bytes of a frame on a lane, if its link is established.
@@ -245,6 +262,8 @@ impl Effects {
         for (peer, lane, frame) in frames {
             if self.established(peer, lane.link()) {
                 self.post(peer, lane, frame);
+            } else {
+                self.route(peer, Bytes::new(), frame);
             }
         }
     }

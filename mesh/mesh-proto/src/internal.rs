@@ -5,3 +5,6 @@ pub mod trailer;
 pub use crate::crdt::sessions::entry::tombstones::Unsubscribed;
 
 pub use crate::core::starts::{DiskCopies, Starts};
+
+pub use crate::leaves::ContactEvent;
+pub use crate::regions::BEYOND;

@@ -42,6 +42,7 @@ pub mod wire;
 mod effects;
 #[cfg(test)]
 mod harness;
+mod leaves;
 mod limits;
 mod persist;
 mod wall_clocks;

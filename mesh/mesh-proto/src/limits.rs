@@ -43,6 +43,12 @@ pub const DIAL_BACKOFF_MIN: Duration = Duration::from_millis(200);
 /// Longest wait before a dial is repeated.
 pub const DIAL_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
+/// First wait before a peer that keeps refusing this node is dialled again.
+pub(crate) const REFUSAL_BACKOFF_MIN: Duration = Duration::from_secs(1);
+
+/// The longest such wait. Each attempt costs about 20 kB.
+pub(crate) const REFUSAL_BACKOFF_MAX: Duration = Duration::from_secs(300);
+
 /// So many nodes may dial one roadside unit at once. Where there are more they wait, for as long again with each
 /// so many: a dial in vain is some 8 KB, and it is enough that one member finds it.
 pub const DIALLERS_AT_ONCE: usize = 16;
@@ -289,3 +295,27 @@ pub const WILL_WATCH_PERIOD: Duration = Duration::from_secs(1);
 
 /// Wills asked about at once.
 pub const WILLS_ASKED_AT_ONCE: usize = 256;
+
+/// How long a member outside SWIM stays up after the last link to it has ended.
+pub(crate) const ROSTER_GRACE: Duration = Duration::from_secs(5);
+
+/// Most nodes in one frame of a roster: about 50 kB.
+pub(crate) const ROSTER_LISTINGS_MAX: usize = 256;
+
+/// How often a server tells a leaf again of a node that the leaf still deals with.
+pub(crate) const CONTACT_REFRESHED: Duration = Duration::from_secs(60);
+
+/// How long a leaf remembers such a node after it was last told of it.
+pub(crate) const CONTACT_KEPT: Duration = Duration::from_secs(150);
+
+/// How long its server reports changes: until the leaf, which looks every [`REPAIR_PERIOD`], has forgotten it.
+pub(crate) const WATCH_KEPT: Duration = Duration::from_secs(180);
+
+/// Most nodes that a leaf remembers so.
+pub(crate) const CONTACTS_MAX: usize = 4_096;
+
+/// Most pairs of a leaf and such a node that a server remembers: about 50 MB.
+pub(crate) const WATCHES_MAX: usize = 1_000_000;
+
+/// Most servers that pass one frame on: two in the sender's region, and two in the receiver's.
+pub(crate) const ROUTED_HOPS_MAX: u8 = 4;

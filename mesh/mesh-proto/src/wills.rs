@@ -315,7 +315,8 @@ impl Wills {
     pub(crate) fn published(&mut self, id: MessageId, fx: &mut Effects) {
         self.note(id);
         self.published_here += 1;
-        let peers: Vec<NodeKey> = self.telling.keys().copied().collect();
+        let is_told = |peer: &NodeKey| *peer == id.node || !fx.routing.leaves.contains(peer);
+        let peers: Vec<NodeKey> = self.telling.keys().copied().filter(is_told).collect();
         for peer in peers {
             let frame = WillsFrame::Published { ids: vec![id] };
             fx.send(peer, Lane::Control, &Frame::Wills(frame));

@@ -14,6 +14,8 @@
 //! | sent data unanswered for as long | probe again |
 //! | silent for [`Timing::idle`], with most of that time to answer | declare lost |
 //!
+//! A *quiet* link, that of a leaf, has a fixed period, and the silence of other links says nothing about it.
+//!
 //! The loss of a link in use is therefore detected as quickly in a large mesh as in a small one.
 //! Time is counted in checks, so a pause of this process does not count as waiting for an answer.
 
@@ -51,6 +53,8 @@ pub(super) struct Silence {
     lasts: Duration,
     /// Since the first thing was sent that nothing came after; zero if there is none.
     unanswered: Duration,
+    /// The period of a quiet link.
+    pub(super) quiet: Option<Duration>,
 }
 
 /// What becomes of a link after a look.
@@ -80,9 +84,9 @@ pub(super) async fn watch(shared: Weak<Shared>, timing: Timing) {
         let seen: Vec<(Arc<Link>, Silence)> =
             links.into_iter().map(|link| (Arc::clone(&link), link.silence_after(step))).collect();
         let is_alone = seen.iter().all(|(_, silence)| silence.lasts >= timing.keep_alive);
-        let mut look = Look::at(seen.len(), timing);
+        let mut look = Look::at(seen.iter().filter(|(_, it)| it.quiet.is_none()).count(), timing);
         for pair in seen.chunk_by(|(one, _), (other, _)| one.key == other.key) {
-            let is_in_doubt = is_alone
+            let is_in_doubt = is_alone && pair.iter().all(|(_, silence)| silence.quiet.is_none())
                 || pair.len() < LinkKind::ALL.len()
                 || pair.iter().any(|(_, silence)| silence.unanswered > step);
             for (link, silence) in pair {
@@ -137,6 +141,8 @@ impl Look {
             Verdict::Lost
         } else if unanswered >= keep_alive || (is_in_doubt && lasts >= keep_alive) {
             Verdict::Ask
+        } else if let Some(period) = silence.quiet {
+            if lasts >= period && unanswered.is_zero() { Verdict::Ask } else { Verdict::Wait }
         } else if lasts >= self.period && unanswered.is_zero() && self.asks_left > 0 {
             self.asks_left -= 1;
             Verdict::Ask
@@ -177,6 +183,18 @@ mod tests {
         assert_eq!(gone(4, Some(1), false), (3, 10));
         assert_eq!(gone(400, Some(1), false), (3, 10));
         assert_eq!(gone(400, Some(30), false), (32, 36));
+    }
+
+    #[test]
+    fn a_quiet_link_is_probed_after_its_period_or_soon_after_unanswered_data() {
+        let first_probe = |used| {
+            let mut silence = Silence { quiet: Some(20 * SECOND), ..Silence::default() };
+            (1..100).find(|second| {
+                silence.pass(SECOND, Frames { heard: 0, sent: u64::from(*second >= used) });
+                Look::at(0, Timing::default()).judge(silence, false) == Verdict::Ask
+            })
+        };
+        assert_eq!([first_probe(99), first_probe(5)], [Some(20), Some(7)]);
     }
 
     #[test]

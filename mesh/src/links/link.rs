@@ -36,10 +36,6 @@ use crate::{LinkKind, clock, socket};
 /// Longest sleep before the wall clock is looked at again: it may be set.
 const CLOCK_CHECK: Duration = Duration::from_secs(60);
 
-/// The headers of UDP and of IP, by its version.
-const HEADER_BYTES_V4: u64 = 8 + 20;
-const HEADER_BYTES_V6: u64 = 8 + 40;
-
 /// A connection that both sides admitted.
 pub(super) struct Link {
     pub(super) node: NodeId,
@@ -156,6 +152,10 @@ impl Link {
         let _ = self.conn.send_datagram(Bytes::new());
     }
 
+    pub(super) fn keep_quiet(&self, period: Duration) {
+        self.silence.lock().quiet = Some(period);
+    }
+
     /// What is known of the other end, so long after this was last asked.
     pub(super) fn silence_after(&self, step: Duration) -> Silence {
         let (frames, mut silence) = (self.frames(), self.silence.lock());
@@ -210,7 +210,7 @@ impl Link {
 
     pub(super) fn info(&self) -> LinkInfo {
         let ConnectionStats { path: stats, udp_tx, .. } = self.conn.stats();
-        let headers = if self.addr().is_ipv4() { HEADER_BYTES_V4 } else { HEADER_BYTES_V6 };
+        let headers = crate::meter::header_bytes(self.addr());
         let place = |place: usize| LaneInfo {
             lane: lanes_of(self.kind)[place],
             queued_bytes: self.queues[place].bytes(),

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{Endpoint, EndpointConfig, SendDatagramError, TokioRuntime};
+use quinn::{Endpoint, EndpointConfig, Runtime as _, SendDatagramError, TokioRuntime};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use verge_model::{NodeId, NodeKey};
@@ -30,6 +30,7 @@ use crate::config::{DIALS_MAX, FRAME_BYTES_MAX, LinksConfig};
 use crate::event::{BindError, DatagramError, LinkEvent, SendError};
 use crate::identity::MeshIdentity;
 use crate::lanes::place_of;
+use crate::meter::{MeteredSocket, Traffic};
 use crate::stats::{Counters, LaneCount, LinkStats};
 use crate::{Lane, LinkKind, socket, tls};
 
@@ -116,6 +117,7 @@ enum Signal {
 struct Shared {
     config: LinksConfig,
     endpoint: Endpoint,
+    socket: Arc<MeteredSocket>,
     /// The identity that new connections are made with.
     current: RwLock<Arc<Current>>,
     /// Tells this process from others of the same node id.
@@ -153,10 +155,12 @@ impl Links {
         let listen = |source| BindError::Listen { addr, source };
         let mut endpoint = EndpointConfig::default();
         endpoint.min_reset_interval(RESET_INTERVAL);
-        let endpoint = Endpoint::new(
+        let socket = socket::bind(addr).and_then(|it| TokioRuntime.wrap_udp_socket(it));
+        let socket = Arc::new(MeteredSocket::new(socket.map_err(listen)?));
+        let endpoint = Endpoint::new_with_abstract_socket(
             endpoint,
             Some(server_config(&config, &config.identity, false)?),
-            socket::bind(addr).map_err(listen)?,
+            Arc::<MeteredSocket>::clone(&socket),
             Arc::new(TokioRuntime),
         )
         .map_err(listen)?;
@@ -167,6 +171,7 @@ impl Links {
             dials: Turns::new(config.dials_at_once),
             config,
             endpoint,
+            socket,
             instance: rand::random(),
             events,
             datagrams,
@@ -344,6 +349,19 @@ impl Links {
     #[must_use]
     pub fn stats(&self) -> LinkStats {
         self.shared.counters.snapshot()
+    }
+
+    /// What the socket has sent and received.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn traffic(&self) -> Traffic {
+        self.shared.socket.traffic()
+    }
+
+    /// Probes a link only when it has been silent for `period`, or when data is unanswered.
+    #[doc(hidden)]
+    pub fn keep_quiet(&self, peer: NodeKey, kind: LinkKind, period: Duration) {
+        self.shared.open_link(peer, kind).inspect(|link| link.keep_quiet(period));
     }
 
     /// All links that are up, ordered by peer.

@@ -61,6 +61,8 @@ struct Known {
     left: FxHashMap<SessionNo, SessionNo>,
     /// Those of the logs that are there still.
     logs: FxHashSet<SessionNo>,
+    /// Those whose older segments are open.
+    open: FxHashSet<SessionNo>,
     /// The marks that have a row.
     stored: FxHashMap<SessionNo, RouteHead>,
     /// How far this node's route operations had come after the hub's last turn.
@@ -114,6 +116,12 @@ impl Arrivals {
     pub(crate) fn brought_along(&self, no: SessionNo, topic: &str) -> bool {
         let came = self.0.read().marks.contains_key(&no);
         came && self.came_wanting(no, topic)
+    }
+
+    /// Whether a session came wanting a topic, and its older segments are still open.
+    pub(crate) fn is_bringing(&self, no: SessionNo, topic: &str) -> bool {
+        let is_open = self.0.read().open.contains(&no);
+        is_open && self.came_wanting(no, topic)
     }
 
     /// A session that came left a log at this node before, which gets what is late.
@@ -181,6 +189,7 @@ impl Arrivals {
 impl Known {
     fn add(&mut self, no: SessionNo, mark: Option<RouteHead>, batch: &mut Batch) {
         self.marks.insert(no, mark);
+        self.open.insert(no);
         self.order.push_back(no);
         if self.order.len() > ARRIVALS_MAX
             && let Some(oldest) = self.order.pop_front()

@@ -33,6 +33,7 @@ pub mod hub;
 #[doc(hidden)]
 pub mod internal;
 pub mod late;
+mod leaves;
 pub mod ledger;
 mod liveness;
 mod mail;

@@ -28,6 +28,10 @@ pub enum ToShard {
     ClaimOwnSessions,
     /// The node has its mesh's routes: forward what was accepted without them.
     RoutesKnown,
+    /// Nothing is known any more of a node that had no link.
+    ContactDropped(NodeKey),
+    /// The answer to [`ToHub::Fence`], for this ticket and all before it.
+    FencePassed(u64),
     /// A work queue's message for a worker.
     Offer(Box<verge_queues::Offer>),
     /// A step of shadows and jobs, for the first shard.
@@ -52,6 +56,8 @@ impl ToShard {
             Self::QueuesChanged
             | Self::ClaimOwnSessions
             | Self::RoutesKnown
+            | Self::ContactDropped(_)
+            | Self::FencePassed(_)
             | Self::Offer(_)
             | Self::Things(_)
             | Self::Answer(..)
@@ -88,6 +94,27 @@ pub enum ToHub {
     QueueFull(SessionNo, Vec<Marker>),
     /// A shard's answer to [`ToShard::ClaimOwnSessions`]: how many are not back yet.
     UnclaimedSessions(usize),
+    /// Asks when this leaf's servers have routed all that it has accepted so far.
+    Fence {
+        /// Who asks.
+        shard: ShardIndex,
+        /// Greater than that shard's earlier ones.
+        ticket: u64,
+    },
+    /// A leaf's sessions without a registry entry.
+    Beginnings {
+        /// The server that may not know them.
+        server: NodeKey,
+        /// Those of one shard.
+        sessions: Vec<verge_mesh_proto::wire::Beginning>,
+    },
+    /// New subscriptions at a leaf want retained values, of which it may lack some.
+    Subscribed {
+        /// Whose they are.
+        session: SessionNo,
+        /// Their filters.
+        filters: Vec<verge_mqtt_proto::TopicFilter>,
+    },
     /// A question of another thread.
     Inspect(Box<dyn FnOnce(&Hub) + Send>),
 }

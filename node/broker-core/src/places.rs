@@ -6,6 +6,7 @@
 
 mod nearby;
 mod next;
+mod strangers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +36,7 @@ pub struct Place {
 
 /// Where this node and those it knows are. Read for messages that a scope asks about only.
 #[derive(Debug, Default)]
-pub struct Places(RwLock<Arc<Known>>, RwLock<Arc<BTreeSet<NodeKey>>>, Nearby);
+pub struct Places(RwLock<Arc<Known>>, RwLock<Arc<BTreeSet<NodeKey>>>, Nearby, strangers::Strangers);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -60,20 +61,24 @@ impl Places {
         self.1.read().contains(&node)
     }
 
-    /// Whether a node is of this node's region. One that is not known is of another.
+    /// Whether a node is of this node's region. One that is not known is of another, except at a leaf.
     #[must_use]
     pub fn in_region(&self, node: NodeKey) -> bool {
         let known = self.0.read();
         known.own == Some(node) || {
             let region = |node| known.nodes.get(&node).map(|place: &Place| &place.region);
-            region(node).is_some_and(|of| known.own.and_then(region) == Some(of))
+            region(node).map_or_else(
+                || self.strangers().is_near(node),
+                |of| known.own.and_then(region) == Some(of),
+            )
         }
     }
 
     /// Whether a node is known to be of another region.
     #[must_use]
     pub fn is_abroad(&self, node: NodeKey) -> bool {
-        self.0.read().nodes.contains_key(&node) && !self.in_region(node)
+        let is_known = self.0.read().nodes.contains_key(&node);
+        (is_known || self.strangers().are_placed()) && !self.in_region(node)
     }
 
     /// Whether two nodes are of one region.

@@ -17,6 +17,7 @@ mod groups;
 mod late;
 mod retained;
 mod unrouted;
+mod upward;
 mod v2x;
 
 use std::sync::Arc;
@@ -33,9 +34,11 @@ use verge_storage::record::OutboxRecord;
 
 pub(crate) use self::groups::{Moved, MovedMessage};
 use self::retained::SentEarly;
+pub(crate) use self::upward::FromLeaf;
 use crate::admission::Admitted;
 use crate::debts::{put_delivery, put_message};
 use crate::late::recent::Recent;
+use crate::leaves::Onward;
 use crate::retained::RetainedValue;
 use crate::router::narrow::Whence;
 use crate::router::{Audience, Match, Matches, Origin};
@@ -75,6 +78,8 @@ pub struct Planner {
     pub(crate) collector: collect::Collector,
     /// Set while a V2X message with a new version is planned.
     attachment: Option<Box<v2x::Attachment>>,
+    /// Set while a message of a leaf is planned.
+    pub(crate) onward: Option<Box<Onward>>,
     /// What it lately accepted, if that is kept.
     pub(crate) recent: Option<Box<Recent>>,
     /// Only a shard in a mesh has one.
@@ -92,6 +97,7 @@ impl Planner {
             sent_early: SentEarly::default(),
             collector: <_>::default(),
             attachment: None,
+            onward: None,
             recent: None,
             unrouted: None,
         }
@@ -229,7 +235,9 @@ impl Planner {
         if message.retain && !stored && message.properties.writer().is_some() {
             self.follow_with_kept(message, |_| true, now, batch, &mut plan);
         }
-        if self.defers(topic, message.qos) && self.defer(topic, message, extent, batch) {
+        if self.shared.leaves.is_leaf() {
+            self.send_upward(topic, message, extent, now, batch, &mut plan);
+        } else if self.defers(topic, message.qos) && self.defer(topic, message, extent, batch) {
             plan.stored = true;
             // It is too early to say that nobody wants it.
             plan.recipients += 1;

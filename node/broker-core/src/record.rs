@@ -222,6 +222,12 @@ const ROUTES: u8 = 3;
 /// Names the [record](crate::warnings) of a V2X message.
 const WARNING: u8 = 4;
 
+// The fields of [`Onward`](crate::leaves::Onward).
+pub(crate) const UPWARD: u8 = 5;
+pub(crate) const SERVED_GROUP: u8 = 6;
+pub(crate) const SERVED_SESSIONS: u8 = 7;
+pub(crate) const ABROAD: u8 = 8;
+
 /// A [`RouteHead`] takes no more: two numbers of variable length.
 const ROUTES_BYTES_MAX: usize = 16;
 
@@ -296,7 +302,19 @@ impl ForwardRecord {
         Self::peek_at(bytes, WARNING)?.1
     }
 
+    /// The tagged fields that follow a record's message.
+    pub(crate) fn trailer_of(bytes: &[u8]) -> &[u8] {
+        Self::split(bytes).map_or(&[], |(_, trailer)| trailer)
+    }
+
     fn peek_at(bytes: &[u8], wanted: u8) -> Option<(&[u8], Option<&[u8]>)> {
+        let (publisher, rest) = Self::split(bytes)?;
+        let found = trailer::fields(rest).find(|field| field.tag == wanted);
+        Some((publisher, found.map(|field| field.value)))
+    }
+
+    /// A record's publisher and trailer.
+    fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
         // The fields of `ForwardTargets`, and those of `MessageRecord` before and after the publisher.
         type Before<'a> = (bool, Vec<&'a [u8]>, MessageId);
         type After<'a> = (Hlc, Option<UnixMillis>, &'a [u8], u8, bool, Class, &'a [u8], &'a [u8]);
@@ -305,8 +323,7 @@ impl ForwardRecord {
         };
         let ((_, publisher, _), rest) =
             postcard::take_from_bytes::<(Before<'_>, &[u8], After<'_>)>(body).ok()?;
-        let found = trailer::fields(rest).find(|field| field.tag == wanted);
-        Some((publisher, found.map(|field| field.value)))
+        Some((publisher, rest))
     }
 
     fn decode_body(body: &[u8]) -> Result<Self, BadRecord> {

@@ -109,6 +109,7 @@ pub struct NodeShared {
     pub wills: PublishedWills,
     /// Sessions that came from other nodes.
     pub arrivals: Arrivals,
+    pub(crate) leaves: crate::leaves::Leaves,
     /// Routes that came late.
     pub late: Notices,
     /// Where second copies of its sessions go.
@@ -183,6 +184,7 @@ impl NodeShared {
             extensions: Extensions::default(),
             wills: PublishedWills::default(),
             arrivals: Arrivals::default(),
+            leaves: <_>::default(),
             late: Notices::default(),
             copies: Copies::default(),
             storage: Arc::default(),

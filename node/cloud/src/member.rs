@@ -187,6 +187,7 @@ impl Member {
             LinkEvent::Hello { peer, kind, bytes } => {
                 self.core.handle_hello(&peer, kind, bytes, now);
                 if self.core.is_linked(peer.key(), kind) {
+                    verge_service::mesh::leaves::quieten(&self.core, &self.links, peer.key(), kind);
                     self.told.push_back(MemberEvent::Linked { peer, kind });
                 }
             }

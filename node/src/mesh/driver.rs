@@ -25,6 +25,7 @@ use verge_mesh_proto::Addresses;
 use verge_mesh_proto::membership::TWINS;
 use verge_model::{ClientKey, Millis, NodeId, NodeKey, Now, Role};
 use verge_runtime::clock::Clock;
+use verge_service::mesh::leaves;
 use verge_service::mesh::links::{core_kind, core_lane, kind_of, lane_of};
 use verge_service::mesh::names::NameWatch;
 use verge_storage::{Batch, Promise, Store};
@@ -367,6 +368,7 @@ impl Driver {
             return;
         }
         tracing::info!(%peer, ?kind, "link established");
+        self.links.iter().for_each(|links| leaves::quieten(self.hub.core(), links, key, kind));
         self.view_is_old();
         let role = self.hub.core().info(key).map(|info| info.role);
         if kind == LinkKind::Bulk && role == Some(Role::Cloud) {

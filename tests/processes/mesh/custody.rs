@@ -96,6 +96,11 @@ fn other_nodes_refuse_for_a_full_queue_that_rejects() {
     let [r, a, _b] = road(&site, ["queue.messages_max=5", "queue.policy=reject"]);
     let mut away = subscriber(&r, &a);
     away.disconnect();
+    is_refused_until_read(&a, &mut away, &r);
+}
+
+/// Publishers at `a` are refused until the client has returned to its node, and it gets all that was accepted.
+pub(super) fn is_refused_until_read(a: &Node, away: &mut Client, its_node: &Node) {
     let mut accepted = 0;
     let mut is_accepted = || {
         let body = serde_json::json!({"topic": "t", "qos": 1, "payload": accepted.to_string()});
@@ -104,13 +109,13 @@ fn other_nodes_refuse_for_a_full_queue_that_rejects() {
         is_accepted
     };
     until("the unit refuses", || !is_accepted());
-    away.connect(r.mqtt);
+    away.connect(its_node.mqtt);
     until("it accepts again", || {
         away.work(millis(20));
         is_accepted()
     });
     assert!(accepted > 5);
-    receive(&mut away, 0..accepted);
+    receive(away, 0..accepted);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! What operators see and do: nodes, links, custody, sessions, handovers, and a fleet of units.
 
+mod backhaul;
 mod ca_change;
 mod configuration;
 mod desk;

@@ -15,10 +15,11 @@ use verge_storage::internal::meta;
 use verge_storage::{Batch, KeyRange, MemoryStore, Store as _};
 
 use crate::client::Terms;
-use crate::family::{BORDERS, Family, OVERLAPS};
+use crate::family::{BLACKOUTS, BORDERS, Family, OVERLAPS};
 use crate::plan::{Part, Plan, TROUBLE};
 use crate::scenario;
 use crate::seeds::number;
+use crate::topology::Topology;
 use crate::world::{Act, SECOND, World};
 
 /// The mountpoints of two tenants.
@@ -42,6 +43,16 @@ shares!(share_a share_b share_c share_d share_e share_f share_g share_h share_i 
 #[ignore = "large: make soak"]
 fn components_hold_in_the_families_of_a_hundred_nodes() {
     hold_for(seeds().filter(|seed| Family::of(*seed).is_wide()));
+}
+
+#[test]
+fn components_hold_with_leaves() {
+    let sample = if number("VERGE_SIM_ROUND").is_some() { 1 } else { 20 };
+    let applies =
+        |family: Family| !family.is_wide() && !Family::around(BLACKOUTS).contains(&family);
+    let seeds =
+        seeds().filter(|seed| Topology::of(*seed) == Topology::Full && applies(Family::of(*seed)));
+    hold_for(seeds.step_by(sample).map(|seed| Topology::TwoServers.seed(seed)));
 }
 
 /// One seed of each family in each range, or those that the environment names.

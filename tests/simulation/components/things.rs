@@ -87,9 +87,9 @@ fn agreed(world: &mut World, thing: &str, operation: &Operation) -> Value {
             answers.lock().push(serde_json::from_slice::<Value>(&it.payload).expect("JSON"))
         });
     }
-    world.run_while(world.now + 4 * SECOND, |world| answers.lock().len() < world.living());
+    world.run_while(world.now + 4 * SECOND, |world| answers.lock().len() < world.living().count());
     let mut answers = answers.lock().clone();
-    assert_eq!(answers.len(), world.living(), "answers about {thing}");
+    assert_eq!(answers.len(), world.living().count(), "answers about {thing}");
     answers.iter_mut().for_each(|it| it["timestamp"] = Value::Null);
     answers.dedup();
     assert_eq!(answers.len(), 1, "{thing}: {answers:?}");

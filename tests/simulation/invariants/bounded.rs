@@ -26,7 +26,11 @@ pub(super) fn unsettled(world: &mut World) -> Option<String> {
             ("flushes awaited", counters.flushes_awaited, 0),
             ("sweeps awaited", counters.sweeps_awaited, 0),
             ("messages for other regions", core.held_for_regions(), 0),
-            ("members", core.members().len() as u64, world.living() as u64 - 1),
+            (
+                "members",
+                core.members().len() as u64,
+                world.living().filter(|other| node.knows(other)).count() as u64,
+            ),
         ];
         for (what, count, due) in kept {
             if count != due {

@@ -12,6 +12,7 @@ use verge_mqtt_proto::QoS;
 use crate::oracle::MessageNo;
 use crate::plan::SIGN;
 use crate::world::World;
+use crate::world::node::Node;
 
 pub(super) fn unsettled(world: &mut World) -> Option<String> {
     // Each topic has one publisher, whose messages are numbered in their order.
@@ -26,7 +27,11 @@ pub(super) fn unsettled(world: &mut World) -> Option<String> {
         message.resent && message.qos == QoS::AtLeastOnce
     };
     let found = |topic: &str| -> Vec<_> {
-        let up = world.nodes.iter().filter_map(|node| Some((&node.id, node.process.as_ref()?)));
+        let up = world
+            .nodes
+            .iter()
+            .filter(|node| must_hold(node, topic))
+            .filter_map(|node| Some((&node.id, node.process.as_ref()?)));
         up.map(|(id, process)| {
             let message = process.shared.retained.get(topic).and_then(|value| value.message);
             (id, message.map(|message| MessageNo::of_payload(&message.payload)))
@@ -42,4 +47,11 @@ pub(super) fn unsettled(world: &mut World) -> Option<String> {
         }
     }
     None
+}
+
+/// A leaf need not hold a copy that it has not asked for. A message that it does hold must be the right one.
+fn must_hold(node: &Node, topic: &str) -> bool {
+    let Some(process) = node.process.as_ref().filter(|_| node.is_leaf()) else { return true };
+    process.hub.core().own_routes().any(|route| verge_mqtt_proto::matches(route, topic))
+        || process.shared.retained.get(topic).is_some_and(|value| value.message.is_some())
 }

@@ -27,6 +27,17 @@ pub(super) fn unsettled(world: &mut World) -> Option<String> {
     for node in &world.nodes {
         let Some(process) = &node.process else { continue };
         let core = process.hub.core();
+        if node.is_leaf() {
+            // It is told only of the groups of its own clients.
+            let own = |filter: &str| {
+                core.own_routes().any(|route| route.starts_with(GROUP) && filter.ends_with(route))
+            };
+            let mut told = core.remote_routes().chain(core.region_routes());
+            if let Some((_, filter)) = told.find(|(_, filter)| !own(filter)) {
+                return Some(format!("the leaf {} knows of {filter}", node.id));
+            }
+            continue;
+        }
         let others = routes.iter().filter(|(origin, ..)| *origin != node.id);
         for (origin, _, own) in others.filter(|(_, region, _)| *region == node.region) {
             let of = core.remote_routes().filter(|(key, _)| *key == origin.key());

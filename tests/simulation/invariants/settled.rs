@@ -20,8 +20,8 @@ pub(super) fn unsettled(world: &mut World) -> Option<String> {
             return Some(format!("{name} waits for PUBREL of {unreleased:?}"));
         }
     }
-    if world.links() < world.living() * (world.living() - 1) {
-        return Some("links are missing".into());
+    if world.links() != world.links_due() {
+        return Some(format!("there are {} links, not {}", world.links(), world.links_due()));
     }
     let clocks: Vec<_> = (0..world.nodes.len()).map(|node| world.clock(node)).collect();
     for (node, now) in world.nodes.iter_mut().zip(clocks).filter(|(node, _)| !node.is_lost) {

@@ -189,6 +189,9 @@ impl World {
                 for client in self.clients.iter().filter(is_there) {
                     self.oracle.given_up(&client.name, node);
                 }
+                // A leaf has no other leaf among its members.
+                let is_server = |other: &usize| *other != node && !self.nodes[*other].is_leaf();
+                let to = [to].into_iter().chain(0..self.nodes.len()).find(is_server).unwrap_or(to);
                 self.tell_hub(to, HubIn::Forget(key));
             }
             Act::Drive { client, near } => {

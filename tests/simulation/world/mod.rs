@@ -38,6 +38,7 @@ use crate::family::Family;
 use crate::oracle::Oracle;
 use crate::plan::Site;
 use crate::power::Power;
+use crate::topology::Topology;
 
 /// A millisecond of virtual time.
 pub(crate) const MS: u64 = 1_000;
@@ -196,10 +197,18 @@ enum Event {
 impl World {
     /// A mesh of nodes at these sites. If two of them never have a link, or there is more than one
     /// region, nodes speak by way of others; else they do not, so that cuts cut.
-    pub(crate) fn new(seed: u64, sites: &[Site], family: Family, power: Power) -> Self {
+    pub(crate) fn new(
+        seed: u64,
+        sites: &[Site],
+        family: Family,
+        topology: Topology,
+        power: Power,
+    ) -> Self {
         let apart = family.apart();
         let mut rng = StdRng::seed_from_u64(seed);
-        let relays = apart.is_some() || sites.iter().any(|site| site.region != sites[0].region);
+        let relays = apart.is_some()
+            || topology.has_leaves()
+            || sites.iter().any(|site| site.region != sites[0].region);
         let nodes = sites
             .iter()
             .enumerate()
@@ -215,6 +224,7 @@ impl World {
                     region: site.region,
                     reads_v2x: site.reads_v2x,
                     relays,
+                    topology,
                     join: if index == 0 { vec![] } else { vec![addr(0)] },
                     shards: rng.random_range(1..=2),
                     copying: family.copying(),
@@ -367,9 +377,14 @@ impl World {
         self.nodes.iter().filter_map(|node| node.process.as_ref()).map(of).sum()
     }
 
-    /// How many nodes were not lost for good.
-    pub(crate) fn living(&self) -> usize {
-        self.nodes.iter().filter(|node| !node.is_lost).count()
+    /// How many there are to be among the nodes that were not lost for good.
+    pub(crate) fn links_due(&self) -> usize {
+        self.living().map(|node| self.living().filter(|other| node.is_peer_of(other)).count()).sum()
+    }
+
+    /// The nodes that were not lost for good.
+    pub(crate) fn living(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| !node.is_lost)
     }
 
     /// How often a session was served from what is replicated, since its owner did not answer.

@@ -77,6 +77,7 @@ pub(crate) struct Node {
     pub(crate) issuer: Option<NodeId>,
     /// Whether it speaks to nodes without a link by way of others.
     pub(crate) relays: bool,
+    pub(crate) topology: crate::topology::Topology,
     /// Whom it asks to join.
     pub(crate) join: Vec<SocketAddr>,
     /// How many shards it has.
@@ -230,6 +231,9 @@ impl Node {
         shared.extensions.v2x = verge_broker_core::extension::V2x::new(filters.collect(), 0);
         let shared = shared.with_store(Arc::clone(&store) as Arc<dyn Store>);
         let shared = Arc::new(shared.with_copies(self.copying));
+        if self.topology.has_leaves() {
+            shared.use_leaves(self.role);
+        }
         if self.queue_bound.is_some() {
             shared.set_queues(QueueSettings { policy: QueuePolicy::Reject, age_max: None });
         }
@@ -268,6 +272,9 @@ impl Node {
         };
         let mut core = MeshCore::new(config, mesh_restored, now, seed);
 
+        if self.topology.has_leaves() {
+            core.use_leaves(now);
+        }
         shared.grants.configure(self.issuer.as_slice(), self.enforces_grants);
         core.obey(Arc::clone(&shared.grants));
         core.open_settings(settings, Arc::new(crate::settings::Issuers));

@@ -17,6 +17,7 @@ impl MeshCore {
 
     /// Tells all peers if the wall clock has stepped. Call it before sending anything that carries a time.
     pub fn watch_wall_clock(&mut self, now: Now) {
+        self.note_time(now);
         if self.wall_clocks.has_stepped(now) {
             for peer in self.greeted.keys() {
                 for lane in Lane::ALL {

@@ -12,7 +12,9 @@ use crate::forward::CustodySnapshot;
 use crate::limits::FRAME_BYTES_MAX;
 use crate::membership::MemberSnapshot;
 use crate::output::{Lane, LinkKind};
-use crate::wire::{Frame, KeptWill, RouteHead, Service, SessionName, TrailFrame, WillsFrame};
+use crate::wire::{
+    Frame, KeptWill, Reach, RouteHead, Service, SessionName, TrailFrame, WillsFrame,
+};
 
 /// A peer as the admin API shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -152,6 +154,9 @@ impl MeshCore {
     /// has, if another replica answers.
     pub fn note_silent(&mut self, peer: NodeKey, is_silent: bool) {
         self.registry.note_silent(peer, is_silent, &mut self.fx);
+        if self.fx.established(peer, LinkKind::Fast) {
+            self.note_link_state(peer, if is_silent { Reach::Silent } else { Reach::Linked });
+        }
         self.settle();
     }
 
@@ -225,8 +230,8 @@ impl MeshCore {
     /// are waited for until they are back, or forgotten.
     /// For an owner in another region all regions are swept first.
     pub fn flush(&mut self, owner: NodeKey, head: RouteHead, now: Now) {
-        if self.registry.is_abroad(owner) {
-            self.sweeps.want(owner, head, now.mono);
+        if self.registry.is_abroad(owner) || !self.registry.is_placed(owner) {
+            self.want_sweep(owner, head, now.mono);
         } else {
             self.flushes.want(owner, head);
         }
@@ -250,12 +255,18 @@ impl MeshCore {
 
     /// Sends a frame of the handover protocol; `false`: there is no link, or it is too large.
     pub fn send_handover(&mut self, to: NodeKey, bytes: Bytes) -> bool {
-        bytes.len() < FRAME_BYTES_MAX && self.fx.send(to, Lane::Control, &Frame::Handover(bytes))
+        let (fits, frame) = (bytes.len() < FRAME_BYTES_MAX, Frame::Handover(bytes));
+        match self.fx.established(to, LinkKind::Fast) {
+            true => fits && self.fx.send(to, Lane::Control, &frame),
+            false => fits && self.route_handover(to, &frame),
+        }
     }
 
     /// Speaks of a client's trail, in order with frames of the handover; lost if there is no link.
     pub fn send_trail(&mut self, to: NodeKey, frame: TrailFrame) {
-        self.fx.send(to, Lane::Control, &Frame::Trail(frame));
+        let frame = Frame::Trail(frame);
+        self.introduce_named(to, &frame);
+        self.fx.send(to, Lane::Control, &frame);
     }
 
     /// Up to which sequence the log for a node or region has left this node's custody.
@@ -316,9 +327,9 @@ impl MeshCore {
         self.wills.has_own(client)
     }
 
-    /// The nodes for which this one keeps a Will of the client.
+    /// The nodes for which this one keeps a Will of the client, or may have until a moment ago.
     pub fn will_owners(&self, client: &ClientKey) -> impl Iterator<Item = NodeKey> {
-        self.wills.owners_of(client)
+        self.wills.owners_of(client).chain(self.registry.leaf_left_by(client))
     }
 
     /// The client of [`Output::WillAsked`](crate::Output::WillAsked) is here.
@@ -362,8 +373,10 @@ impl MeshCore {
         if !service.is_news(&self.service) {
             return;
         }
-        self.service = service;
-        for peer in self.fx.peers(LinkKind::Fast).collect::<Vec<_>>() {
+        let before = std::mem::replace(&mut self.service, service);
+        let is_only_count = Service { clients: service.clients, ..before } == service;
+        let is_told = |peer: &NodeKey| !is_only_count || !self.fx.routing.leaves.contains(peer);
+        for peer in self.fx.peers(LinkKind::Fast).filter(is_told).collect::<Vec<_>>() {
             self.fx.send(peer, Lane::Control, &Frame::Service(service));
         }
         self.refresh_homes();

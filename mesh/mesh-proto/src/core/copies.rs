@@ -31,7 +31,7 @@ impl MeshCore {
             self.membership.is_up(node)
                 && LinkKind::ALL.into_iter().all(|kind| self.fx.established(node, kind))
         };
-        let candidates = self.membership.candidates();
+        let candidates = self.membership.brokers();
         buddies(self.own.key(), candidates).into_iter().filter(move |node| reached(*node))
     }
 

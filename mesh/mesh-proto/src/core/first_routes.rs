@@ -147,6 +147,7 @@ impl MeshCore {
         let answers = |info: &&NodeInfo| {
             (self.shares_sessions_with(info) || self.are_regional(info))
                 && self.may_relay(info.key())
+                && !self.membership.is_leaf(info.key())
                 && self.peer_features.get(&info.key()).is_some_and(|it| it.has(Features::NEW_DISK))
         };
         let mut sources = Vec::from_iter(self.linked().filter(answers));

@@ -16,10 +16,8 @@ impl MeshCore {
         if linked || !self.forget(node) {
             return false;
         }
-        let departures = self.membership.departures();
-        for peer in self.fx.peers(LinkKind::Fast).collect::<Vec<_>>() {
-            self.fx.send(peer, Lane::Control, &Frame::Departures(departures.clone()));
-        }
+        let peers = self.fx.peers(LinkKind::Fast).filter(|peer| !self.membership.is_leaf(*peer));
+        self.tell_departures(peers.collect());
         self.settle();
         true
     }
@@ -51,7 +49,8 @@ impl MeshCore {
 
     /// Nodes that were forgotten.
     pub fn forgotten(&self) -> impl Iterator<Item = NodeKey> {
-        self.membership.departed()
+        let guests = self.leaves.iter().flat_map(|leaves| leaves.contacts.departed_guests());
+        self.membership.departed().chain(guests)
     }
 
     /// Another node's word of departures.
@@ -75,7 +74,15 @@ impl MeshCore {
         }
     }
 
+    fn tell_departures(&mut self, peers: Vec<NodeKey>) {
+        for peer in peers {
+            let frame = Frame::Departures(self.membership.departures_for(peer));
+            self.fx.send(peer, Lane::Control, &frame);
+        }
+    }
+
     fn forget(&mut self, node: NodeKey) -> bool {
+        let was_leaf = self.membership.is_leaf(node);
         if !self.membership.forget(node, &mut self.fx) {
             return false;
         }
@@ -96,6 +103,12 @@ impl MeshCore {
         self.wills.forget(node);
         self.wall_clocks.forget(node);
         self.peer_features.remove(&node);
+        self.drop_contact(node);
+        match was_leaf {
+            true => self.tell_watchers_of_departure(node),
+            // They may have no link to the node that began this.
+            false => self.tell_departures(self.fx.routing.leaves.iter().copied().collect()),
+        }
         self.refresh_homes();
         self.fx.push(Output::Forgotten { node, messages });
         true

@@ -20,6 +20,7 @@ impl MeshCore {
         self.counters.frames += 1;
         self.starts.confirm(peer, &mut self.fx.batch);
         self.receivers.tell_time(now.mono);
+        self.note_time(now);
         let taken = match LinkFrame::decode(frame) {
             Ok(Some(LinkFrame::Released(frame))) => self.take(peer, frame, now),
             Ok(Some(LinkFrame::WallClock(body))) => {
@@ -35,6 +36,12 @@ impl MeshCore {
             Ok(Some(LinkFrame::AbsentRoutes(body))) => {
                 self.take_absent_routes(peer, &body, now.mono).map_err(|error| error.to_string())
             }
+            Ok(Some(LinkFrame::Roster(listings))) => {
+                self.take_roster(peer, listings, now);
+                Ok(())
+            }
+            Ok(Some(LinkFrame::Routed(routed))) => self.take_routed(peer, routed, now),
+            Ok(Some(LinkFrame::Leaf(body))) => return self.take_leaf_frame(peer, body),
             Ok(Some(LinkFrame::Channel { number, body })) => {
                 return self.take_on_channel(peer, number, body);
             }
@@ -77,6 +84,9 @@ impl MeshCore {
                 }
             }
             Frame::Relayed(relayed) => return self.take_relayed(peer, relayed, now),
+            Frame::Region(routes) if self.membership.is_leaf(peer) => {
+                self.leaves.iter_mut().for_each(|leaves| leaves.routes.handle_frame(peer, &routes));
+            }
             Frame::Region(routes) => {
                 let Some(info) = self.greeted.get(&peer) else { return Ok(()) };
                 let Self { regions, own_routes, replicas, .. } = self;
@@ -195,6 +205,9 @@ impl MeshCore {
             Frame::Superseded(superseded) => self.registry.handle_superseded(superseded, fx),
             Frame::Begun(begun) => self.registry.handle_begun(peer, begun, fx),
             Frame::TakenOver(ended) => fx.push(Output::TakenOver(ended)),
+            Frame::Beginnings(known) if self.membership.is_leaf(peer) => {
+                self.registry.handle_leaf_beginnings(known, fx);
+            }
             Frame::Beginnings(known) => self.registry.handle_beginnings(known),
             Frame::LookupAsk(ask) => self.registry.handle_ask(peer, ask, now.mono, fx),
             Frame::LookupReply(reply) => self.registry.handle_reply(peer, reply, fx),

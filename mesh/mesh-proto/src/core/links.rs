@@ -23,6 +23,9 @@ impl MeshCore {
     pub fn handle_link_up(&mut self, peer: &NodeId, kind: LinkKind, addr: SocketAddr, now: Now) {
         let key = peer.key();
         self.membership.attached(peer, addr);
+        if kind == LinkKind::Fast {
+            self.membership.note_attempt(key, now.mono);
+        }
         if self.membership.is_quarantined(key, now.mono) {
             let reason = "it broke the protocol a short while ago".to_owned();
             self.fx.push(Output::Close { peer: key, reason });
@@ -135,6 +138,7 @@ impl MeshCore {
         }
         self.note_features(&hello.info, features);
         self.establish(key, kind, hello, now);
+        self.membership.close_join_links(&mut self.fx);
         self.settle();
     }
 
@@ -185,13 +189,15 @@ impl MeshCore {
     }
 
     fn establish(&mut self, peer: NodeKey, kind: LinkKind, hello: Hello, now: Now) {
+        self.note_time(now);
         let agreed = hello.agreed(self.version_max);
         let Hello { info, routes, received, known_incarnation, .. } = hello;
+        let is_leaf = self.greets_as_leaf(&info);
         if info.region != self.own.region {
             let is_home = agreed >= WIRE_ABROAD && info.role == Role::Regional;
             let region = region_key(&info.region);
             self.registry.place_abroad(peer, region, is_home && self.own.serves_clients());
-            if agreed >= WIRE_ABROAD && info.role == Role::Rsu {
+            if agreed >= WIRE_ABROAD && info.role == Role::Rsu && !is_leaf {
                 self.registry.note_unit_abroad(peer);
             }
         }
@@ -211,7 +217,7 @@ impl MeshCore {
             self.registry.disk_replaced(peer, now.mono);
         }
         self.review_disk(peer, kind, has_new_disk, now.mono);
-        self.membership.greeted(&info, now.mono, &mut self.fx);
+        self.membership.greeted(&info, is_leaf, now.mono, &mut self.fx);
         let mut behind = self.membership.hear_of_self(known_incarnation, now.mono);
         self.receivers.peer_up(peer, info.log_id, &mut self.fx);
         if let Some(addr) = self.twins.remove(&peer) {
@@ -225,8 +231,9 @@ impl MeshCore {
         }
         self.greeted.insert(peer, info);
         if kind == LinkKind::Fast {
+            self.leaf_link_up(peer);
             self.fx.send(peer, Lane::Control, &Frame::Service(self.service));
-            let departures = self.membership.departures();
+            let departures = self.membership.departures_for(peer);
             if !departures.is_empty() {
                 self.fx.send(peer, Lane::Control, &Frame::Departures(departures));
             }
@@ -256,10 +263,12 @@ impl MeshCore {
             self.registry.send_dirty(peer, &mut self.fx);
         }
         if kind == LinkKind::Fast && shares {
-            self.fx.send(peer, Lane::Control, &Frame::Clock(now.mono.0));
             self.replicas.peer_up(peer);
-            self.own_routes.peer_up(peer, routes);
-            self.flushes.peer_up(peer);
+            if !is_leaf {
+                self.fx.send(peer, Lane::Control, &Frame::Clock(now.mono.0));
+                self.own_routes.peer_up(peer, routes);
+                self.flushes.peer_up(peer);
+            }
             self.ask_source_again(peer);
             let keepers = |client: &_| super::keepers(&self.registry, client);
             self.wills.peer_up(peer, keepers, &mut self.fx);
@@ -295,6 +304,8 @@ impl MeshCore {
                 self.settings.peer_down(peer);
                 self.new_disks.link_down(peer);
                 self.registry.peer_down(peer, &mut self.fx);
+                self.note_time(now);
+                self.leaf_link_down(peer);
             }
         }
         if before != LinkState::Down {

@@ -25,20 +25,23 @@ mod first_routes;
 mod forget;
 mod frames;
 mod grants;
+mod leaf_commands;
+mod leaves;
 mod links;
 mod new_disk;
 mod relay;
 mod relay_pace;
+mod routed;
 mod settings;
 pub(crate) mod starts;
 mod sweep;
 mod warnings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use smallvec::SmallVec;
-use verge_model::{ClientKey, Millis, NodeKey, Now, Role};
+use verge_model::{ClientKey, Incarnation, Millis, NodeKey, Now, Role};
 
 pub use self::commands::PeerSnapshot;
 pub use self::copies::LogPlace;
@@ -60,7 +63,7 @@ use crate::settings::Settings;
 use crate::wall_clocks::WallClocks;
 use crate::wills::Wills;
 use crate::wire::Features;
-use crate::wire::Service;
+use crate::wire::{RouteHead, Service};
 
 /// One node's part of the mesh. See the [crate] for what it does and [`Output`] for what it asks.
 pub struct MeshCore {
@@ -89,6 +92,8 @@ pub struct MeshCore {
     wall_clocks: WallClocks,
     settings: Settings,
     new_disks: new_disk::NewDisks,
+    /// Only in a mesh with leaves.
+    leaves: Option<Box<leaves::Leaves>>,
     sources: first_routes::Sources,
     starts: starts::Starts,
     reviewed: grants::Reviewed,
@@ -203,6 +208,7 @@ impl MeshCore {
             counters: Counters::default(),
             settings: Settings::default(),
             new_disks: <_>::default(),
+            leaves: None,
             sources: <_>::default(),
             starts: <_>::default(),
             reviewed: <_>::default(),
@@ -289,6 +295,7 @@ impl MeshCore {
             self.registry.tick(now.mono, &mut self.fx);
             self.tell_clock(now);
             self.collect_garbage(now.mono);
+            self.expire_contacts(now.mono);
         }
         self.settle();
     }
@@ -344,6 +351,10 @@ impl MeshCore {
     fn settle(&mut self) {
         self.own_routes.push(&mut self.fx);
         self.regions.push(&mut self.fx);
+        if let Some(leaves) = &mut self.leaves {
+            leaves.routes.push(&mut self.fx);
+            self.answer_leaves();
+        }
         self.senders.push(self.membership.others(), &mut self.fx);
         self.receivers.push_due(&mut self.fx);
         let Self { regions, senders, .. } = self;
@@ -364,8 +375,11 @@ impl MeshCore {
         if flushes.take_touched() {
             let members = self.membership.candidates().into_iter().map(|known| known.node);
             let members: Vec<NodeKey> = members.filter(|node| *node != here.0).collect();
+            let is_leaf = self.membership.is_leaf(here.0);
             let head = |origin| match origin == here.0 {
                 true => here.1,
+                // A leaf routes for no other node.
+                false if is_leaf => RouteHead { incarnation: Incarnation::MAX, seq: u64::MAX },
                 false => replicas.head(origin).unwrap_or_default(),
             };
             flushes.report(&members, head, fx);
@@ -417,10 +431,12 @@ impl MeshCore {
             !later
         });
         let due: Vec<ClientKey> = due.map(|(client, _)| client).collect();
+        let hosts = BTreeSet::from_iter(due.iter().flat_map(|client| registry.hosts_of(client)));
         let peers: Vec<NodeKey> = greeted
             .iter()
             .filter(|(_, info)| info.serves_clients() && info.region == own.region)
             .map(|(peer, _)| *peer)
+            .filter(|peer| !membership.is_leaf(*peer) || hosts.contains(peer))
             .collect();
         wills.ask(due, &peers, now, fx);
     }

@@ -90,7 +90,9 @@ impl MeshCore {
             self.membership.is_up(*peer) && self.fx.link(*peer, *kind) != LinkState::Established
         });
         let (mut due, mut unanswered) = (Vec::new(), 0);
-        for peer in self.membership.up() {
+        for peer in
+            self.membership.up().into_iter().filter(|peer| self.membership.keeps_link_to(*peer))
+        {
             for kind in LinkKind::ALL {
                 let state = self.fx.link(peer, kind);
                 if state == LinkState::Established {
@@ -143,7 +145,7 @@ impl MeshCore {
         let straight = self.greeted.iter().filter(|(node, _)| self.fx.is_direct(**node, kind));
         let mut through: Vec<_> =
             straight.map(|(node, info)| (info.role != Role::Regional, *node)).collect();
-        through.retain(|(_, node)| self.may_relay(*node));
+        through.retain(|(_, node)| self.may_relay(*node) && !self.membership.is_leaf(*node));
         through.sort_unstable();
         let Some((_, via)) = through.get((tried - 1) % through.len().max(1)).copied() else {
             return;

@@ -1,11 +1,11 @@
 //! Runs this node's steps of a [sweep](crate::forward::sweep).
 
-use verge_model::{Class, NodeKey, Role};
+use verge_model::{Class, Millis, NodeKey, Role};
 
 use super::MeshCore;
 use crate::config::NodeInfo;
 use crate::regions::{BEYOND, region_key};
-use crate::wire::Sweep;
+use crate::wire::{RouteHead, Sweep};
 
 /// What is to be so before this node is swept; the last of a list first.
 #[derive(Debug, Clone, Copy)]
@@ -23,13 +23,31 @@ pub(super) enum Awaited {
 }
 
 impl MeshCore {
+    pub(super) fn want_sweep(&mut self, owner: NodeKey, head: RouteHead, now: Millis) {
+        let is_leaf = self.is_own_leaf();
+        match self.leaves.as_mut().filter(|_| is_leaf) {
+            Some(leaves) => leaves.fences.ask_for_sweep(owner, head),
+            None => self.sweeps.want(owner, head, now),
+        }
+    }
+
     /// Goes on with sweeps, and flushes for owners that are swept.
     pub(super) fn sweep(&mut self) {
+        // A leaf's fence is a sweep of that one node.
+        while self.leaves.as_mut().is_some_and(|leaves| leaves.fences.run())
+            && self.sweep_node()
+            && let Some(leaves) = &mut self.leaves
+        {
+            for sweep in leaves.fences.pass() {
+                self.sweeps.want(sweep.owner, sweep.head, leaves.now.mono);
+            }
+        }
         if self.sweeps.sweeps_node() && self.sweep_node() {
             self.sweeps.node_swept(&mut self.fx);
         }
         let Self { sweeps, membership, own, fx, .. } = self;
-        sweeps.push(|of| asked(of, own, membership.infos()), fx);
+        let routers = || membership.infos().filter(|info| !membership.is_leaf(info.key()));
+        sweeps.push(|of| asked(of, own, routers()), fx);
         let mut mark = None;
         while let Some(owner) = self.sweeps.poll_swept() {
             // Its routes are known here as those of its region: a mark among this node's stands for them.
@@ -62,7 +80,8 @@ impl MeshCore {
 
     fn to_be_swept(&self) -> Vec<Awaited> {
         let mut all = Vec::new();
-        for info in self.membership.infos().filter(|info| info.serves_clients()) {
+        let brokers = self.membership.infos().filter(|info| info.serves_clients());
+        for info in brokers.filter(|info| !self.membership.is_leaf(info.key())) {
             all.push(Awaited::Routes(info.key(), self.own_routes.head().seq));
             all.push(Awaited::Regions(
                 info.key(),

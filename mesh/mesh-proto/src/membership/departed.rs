@@ -5,7 +5,7 @@
 //! node, of which the highest value wins (a causal-length set): odd means decommissioned, even
 //! means not.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use verge_model::{NodeId, NodeKey};
@@ -19,35 +19,46 @@ use crate::wire::Departure;
 /// What the row of a forgotten node begins with: no member's does.
 const FORGOTTEN: u8 = 0xFF;
 
+/// Follows what earlier versions read of that row.
+const WAS_LEAF: u8 = 1;
+
 /// Forgotten nodes, by key. As many as there may be members; those beyond it are forgotten here and
 /// not told of.
 #[derive(Debug, Default)]
-pub(super) struct Departed(BTreeMap<NodeKey, Departure>);
+pub(super) struct Departed {
+    all: BTreeMap<NodeKey, Departure>,
+    /// Those that were leaves. Other leaves hear of them only when they ask for one.
+    leaves: BTreeSet<NodeKey>,
+}
 
 impl Departed {
     /// Takes a row, if it is one of a forgotten node.
     pub(super) fn restore(&mut self, node_id: &NodeId, body: &[u8]) -> bool {
         let [FORGOTTEN, turn @ ..] = body else { return false };
-        let turn = postcard::from_bytes(turn).unwrap_or(1);
-        self.0.insert(node_id.key(), Departure { node: node_id.clone(), turn });
+        let (turn, rest) = postcard::take_from_bytes(turn).unwrap_or((1, &[]));
+        self.leaves.extend((rest.first() == Some(&WAS_LEAF)).then(|| node_id.key()));
+        self.all.insert(node_id.key(), Departure { node: node_id.clone(), turn });
         true
     }
 
     /// A node that may have been forgotten is there: how often that was taken back.
     pub(super) fn returns(&mut self, node: NodeKey) -> u32 {
-        self.0.remove(&node).map_or(0, |departure| departure.turn + 1)
+        self.leaves.remove(&node);
+        self.all.remove(&node).map_or(0, |departure| departure.turn + 1)
     }
 
-    fn note(&mut self, departure: Departure, fx: &mut Effects) {
-        let known = self.0.get(&departure.node.key()).map_or(0, |known| known.turn);
-        let full = known == 0 && self.0.len() >= MEMBERS_MAX;
+    fn note(&mut self, departure: Departure, was_leaf: bool, fx: &mut Effects) {
+        let known = self.all.get(&departure.node.key()).map_or(0, |known| known.turn);
+        let full = known == 0 && self.all.len() >= MEMBERS_MAX;
         if departure.turn <= known || full {
             return;
         }
-        let body = postcard::to_extend(&departure.turn, vec![FORGOTTEN]).expect("a number");
+        let mut body = postcard::to_extend(&departure.turn, vec![FORGOTTEN]).expect("a number");
+        body.extend(was_leaf.then_some(WAS_LEAF));
+        self.leaves.extend(was_leaf.then(|| departure.node.key()));
         let record = MemberRecord { node_id: departure.node.clone(), body: Bytes::from(body) };
         fx.batch.put_member(&record);
-        self.0.insert(departure.node.key(), departure);
+        self.all.insert(departure.node.key(), departure);
     }
 }
 
@@ -57,10 +68,13 @@ impl Membership {
         if self.members.get(&node).is_none_or(|member| member.up) {
             return false;
         }
-        let Some(Member { node_id, turn, .. }) = self.members.remove(&node) else { return false };
+        let Some(Member { node_id, turn, is_leaf, .. }) = self.members.remove(&node) else {
+            return false;
+        };
         self.drop_targets(node);
+        self.refusals.clear(node);
         self.inquiries.end(node);
-        self.departed.note(Departure { node: node_id, turn: turn + 1 }, fx);
+        self.departed.note(Departure { node: node_id, turn: turn + 1 }, is_leaf, fx);
         true
     }
 
@@ -89,7 +103,9 @@ impl Membership {
                     member.turn = departure.turn + u32::from(is_forgotten);
                     member.persist(fx);
                 }
-                None if is_forgotten && key != self.own.key() => self.departed.note(departure, fx),
+                None if is_forgotten && key != self.own.key() && !self.roster.is_leaf => {
+                    self.departed.note(departure, false, fx)
+                }
                 None => {}
             }
         }
@@ -107,19 +123,21 @@ impl Membership {
         }
     }
 
-    /// What this node knows of departures.
-    pub(crate) fn departures(&self) -> Vec<Departure> {
+    /// The departures that concern a peer.
+    pub(crate) fn departures_for(&self, peer: NodeKey) -> Vec<Departure> {
+        let is_leaf = |node: NodeKey| self.is_leaf(node) || self.departed.leaves.contains(&node);
+        let concerns = |departure: &Departure| !is_leaf(peer) || !is_leaf(departure.node.key());
         let back = self.members.values().filter(|member| member.turn > 0);
         let back = back.map(|member| Departure { node: member.node_id.clone(), turn: member.turn });
-        self.departed.0.values().cloned().chain(back).collect()
+        self.departed.all.values().cloned().chain(back).filter(concerns).collect()
     }
 
     /// Nodes that are forgotten.
     pub(crate) fn departed(&self) -> impl Iterator<Item = NodeKey> {
-        self.departed.0.keys().copied()
+        self.departed.all.keys().copied()
     }
 
     pub(crate) fn has_departed(&self, node: NodeKey) -> bool {
-        self.departed.0.contains_key(&node)
+        self.departed.all.contains_key(&node)
     }
 }

@@ -23,7 +23,8 @@ impl Membership {
 
     /// Whether every member that is up has greeted, and sent what a new link begins with.
     pub(crate) fn has_met_all(&self) -> bool {
-        let mut up = self.members.values().filter(|member| member.up).peekable();
+        let mut up =
+            self.members.values().filter(|member| member.up && self.is_peer(member)).peekable();
         up.peek().is_some() && up.all(|member| member.service.is_some())
     }
 

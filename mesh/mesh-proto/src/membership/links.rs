@@ -23,10 +23,10 @@ impl Membership {
     /// A member is to be linked, by one of the two first.
     pub(super) fn want_links(&mut self, node: NodeKey, now: Millis, fx: &Effects) {
         let Some(member) = self.members.get(&node) else { return };
-        if self.left || !member.is_dialled() {
+        if self.left || !member.is_dialled() || !self.is_peer(member) {
             return;
         }
-        let first = self.own.dials_only || self.own.node_id < member.node_id;
+        let first = self.own.dials_only || self.roster.is_leaf || self.own.node_id < member.node_id;
         let is_crowded = self.members.len() > DIALLERS_AT_ONCE && member.is_one_of_many();
         let courtesy = if is_crowded { DIAL_COURTESY_AMONG_MANY } else { DIAL_COURTESY };
         let mut due = if first { now } else { now + courtesy };
@@ -77,6 +77,15 @@ impl Membership {
             Target::Member(..) | Target::Join(_) => Waits::USUAL,
         });
         for (target, attempts) in due {
+            let peer = match target {
+                Target::Join(addr) => self.joins.get(&addr).and_then(|join| join.node),
+                Target::Member(node, _) => Some(node),
+            };
+            if let Some(until) = peer.and_then(|peer| self.refusals.pause(peer, now)) {
+                self.dialer.drop_target(target);
+                self.dialer.want(target, until);
+                continue;
+            }
             match target {
                 Target::Join(addr) => self.dial_join(addr, attempts, now, fx),
                 Target::Member(node, kind) => self.dial_member(node, kind, fx),
@@ -87,7 +96,11 @@ impl Membership {
     /// A member is due to be dialled, if it still has to be.
     fn dial_member(&mut self, node: NodeKey, kind: LinkKind, fx: &mut Effects) {
         let target = Target::Member(node, kind);
-        let Some(member) = self.members.get(&node).filter(|_| !self.left) else {
+        let Some(member) = self
+            .members
+            .get(&node)
+            .filter(|member| !self.left && !member.is_leaf && self.is_peer(member))
+        else {
             self.dialer.drop_target(target);
             return;
         };
@@ -107,6 +120,7 @@ impl Membership {
 
     /// An address that was given to join by is due to be dialled, if nobody there is linked.
     fn dial_join(&mut self, addr: SocketAddr, attempts: u32, now: Millis, fx: &mut Effects) {
+        let has_uplink = self.has_uplink(fx);
         let Some(join) = self.joins.get_mut(&addr).filter(|_| !self.left) else {
             self.dialer.drop_target(Target::Join(addr));
             return;
@@ -118,7 +132,10 @@ impl Membership {
         }
         let linked = |node: &NodeKey| fx.link(*node, LinkKind::Fast) != LinkState::Down;
         let there = |member: &&Member| member.addr == addr && linked(&member.node_id.key());
-        if join.node.as_ref().is_some_and(linked) || self.members.values().any(|m| there(&m)) {
+        if has_uplink
+            || join.node.as_ref().is_some_and(linked)
+            || self.members.values().any(|m| there(&m))
+        {
             self.dialer.rest(Target::Join(addr), now);
             return;
         }
@@ -133,7 +150,7 @@ impl Membership {
 
 impl Member {
     fn is_dialled(&self) -> bool {
-        self.info.as_ref().is_none_or(|info| !info.dials_only)
+        !self.is_leaf && self.info.as_ref().is_none_or(|info| !info.dials_only)
     }
 
     /// Whether it is a roadside unit, or may be.

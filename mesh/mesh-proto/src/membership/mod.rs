@@ -23,7 +23,10 @@ mod identity;
 mod introduction;
 mod joining;
 mod links;
+mod member;
 mod overdue;
+mod refusals;
+mod roster;
 mod service;
 mod state;
 mod swim;
@@ -31,8 +34,6 @@ mod swim;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use verge_model::{Incarnation, Millis, NodeId, NodeKey, Role};
 use verge_storage::record::MemberRecord;
 
@@ -42,9 +43,11 @@ use self::hearsay::Inquiries;
 use self::identity::Identity;
 pub(crate) use self::introduction::Introduction;
 use self::joining::Joining;
+use self::member::{Member, StoredMember};
 use self::overdue::Patience;
+use self::refusals::Refusals;
+use self::roster::Roster;
 pub use self::state::MemberState;
-use self::state::Standing;
 use self::swim::{Swim, SwimEvent};
 use crate::config::{MeshConfig, NodeInfo};
 use crate::crdt::sessions::Candidate;
@@ -82,17 +85,12 @@ pub struct MemberSnapshot {
     pub service: Option<Service>,
 }
 
-/// What is on disk of a member.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct StoredMember {
-    addr: SocketAddr,
-    info: Option<NodeInfo>,
-}
-
 pub(crate) struct Membership {
     own: NodeInfo,
     swim: Swim,
+    roster: Roster,
     dialer: Dialer,
+    refusals: Refusals,
     members: BTreeMap<NodeKey, Member>,
     departed: Departed,
     patience: Patience,
@@ -111,25 +109,6 @@ pub(crate) struct Membership {
     /// Packets for this peer go on a lane for now.
     reliable_to: Option<NodeKey>,
     packets_dropped: u64,
-}
-
-#[derive(Debug)]
-struct Member {
-    node_id: NodeId,
-    addr: SocketAddr,
-    info: Option<NodeInfo>,
-    /// The last identity SWIM knew it by.
-    identity: Option<Identity>,
-    up: bool,
-    /// `MemberUp` was said, and `MemberDown` not since.
-    told: bool,
-    /// What is shown of it.
-    standing: Standing,
-    /// How it serves, as it said last in this life of it.
-    service: Option<Service>,
-    /// How often it was forgotten, and came back: an even number; an odd one while it is down and to
-    /// be forgotten as soon as its links have ended.
-    turn: u32,
 }
 
 #[derive(Debug, Default)]
@@ -155,6 +134,8 @@ impl Membership {
         };
         let mut this = Self {
             swim: Swim::new(identity, seed),
+            roster: Roster::default(),
+            refusals: Refusals::default(),
             dialer: Dialer::new(seed.rotate_left(32)),
             members: BTreeMap::new(),
             departed: Departed::default(),
@@ -181,8 +162,9 @@ impl Membership {
             let Ok((stored, rest)) = postcard::take_from_bytes(&body) else { continue };
             let StoredMember { addr, info } = stored;
             if node_id != this.own.node_id {
-                let turn = postcard::from_bytes(rest).unwrap_or_default();
-                let member = Member { turn, ..Member::new(node_id.clone(), addr, info) };
+                let (turn, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+                let is_leaf = postcard::from_bytes(rest).unwrap_or_default();
+                let member = Member { turn, is_leaf, ..Member::new(node_id.clone(), addr, info) };
                 this.members.insert(node_id.key(), member);
                 this.want_links(node_id.key(), now, &unlinked);
             }
@@ -198,6 +180,13 @@ impl Membership {
     pub(crate) fn attached(&mut self, peer: &NodeId, addr: SocketAddr) {
         if let Some(join) = self.joins.get_mut(&addr) {
             join.node = Some(peer.key());
+        }
+    }
+
+    /// A fast link has completed its TLS handshake.
+    pub(crate) fn note_attempt(&mut self, peer: NodeKey, now: Millis) {
+        if self.members.contains_key(&peer) || self.joins.values().any(|it| it.node == Some(peer)) {
+            self.refusals.note_link(peer, now);
         }
     }
 
@@ -242,7 +231,13 @@ impl Membership {
     }
 
     /// The peer greeted and was accepted.
-    pub(crate) fn greeted(&mut self, info: &NodeInfo, now: Millis, fx: &mut Effects) {
+    pub(crate) fn greeted(
+        &mut self,
+        info: &NodeInfo,
+        is_leaf: bool,
+        now: Millis,
+        fx: &mut Effects,
+    ) {
         let key = info.key();
         self.inquiries.end(key);
         let departed = &mut self.departed;
@@ -251,7 +246,9 @@ impl Membership {
             Member { turn, ..Member::new(info.node_id.clone(), info.mesh_addr, None) }
         });
         let addr = member.addr_after(info);
-        let changed = member.info.as_ref() != Some(info) || member.addr != addr;
+        let changed =
+            member.info.as_ref() != Some(info) || member.addr != addr || member.is_leaf != is_leaf;
+        (member.is_leaf, member.has_left) = (is_leaf, false);
         if member.info.as_ref().is_some_and(|before| before.incarnation != info.incarnation) {
             // A node that was emptied serves again when it has started again.
             member.service = None;
@@ -265,7 +262,11 @@ impl Membership {
             member.told = true;
             fx.push(Output::MemberUp(info.clone()));
         }
-        if !member.up && !self.left && fx.established(key, LinkKind::Fast) {
+        if !member.up
+            && !self.left
+            && !self.roster.lists(member)
+            && fx.established(key, LinkKind::Fast)
+        {
             let to = Identity::unknown(info.node_id.clone(), info.mesh_addr);
             self.swim.announce(to, now);
         }
@@ -291,6 +292,7 @@ impl Membership {
     pub(crate) fn handle_timeout(&mut self, now: Millis, fx: &mut Effects) {
         self.quarantined.retain(|_, until| *until > now);
         self.swim.handle_timeout(now);
+        self.end_lapses(now, fx);
         while let Some(dead) = self.inquiries.poll_dead(now) {
             self.swim.declare_down(dead, now);
         }
@@ -309,8 +311,12 @@ impl Membership {
 
     pub(crate) fn poll_timeout(&self) -> Millis {
         let own = self.announce_due.min(self.reconcile_due);
-        let others =
-            [self.swim.poll_timeout(), self.dialer.poll_timeout(), self.inquiries.poll_timeout()];
+        let others = [
+            self.swim.poll_timeout(),
+            self.dialer.poll_timeout(),
+            self.inquiries.poll_timeout(),
+            self.roster.poll_timeout(),
+        ];
         others.into_iter().flatten().fold(own, Millis::min)
     }
 
@@ -324,6 +330,9 @@ impl Membership {
         if let Some(identity) = identity {
             self.swim.declare_down(identity, now);
             self.pump(now, fx);
+        }
+        if self.is_listed(peer) {
+            self.listed_member_leaves(peer, now, fx);
         }
     }
 
@@ -369,8 +378,15 @@ impl Membership {
         self.members.len()
     }
 
-    /// The nodes of this region that hold sessions, this one included.
+    /// The nodes of this region that hold its routes and may be registry replicas: all but leaves.
     pub(crate) fn candidates(&self) -> Vec<Candidate> {
+        let mut all = self.brokers();
+        all.retain(|candidate| !self.is_leaf(candidate.node));
+        all
+    }
+
+    /// The nodes of this region that hold sessions, this one included.
+    pub(crate) fn brokers(&self) -> Vec<Candidate> {
         self.infos()
             .chain([&self.own])
             .filter(|info| info.serves_clients() && info.region == self.own.region)
@@ -453,9 +469,13 @@ impl Membership {
     fn on_up(&mut self, identity: Identity, now: Millis, fx: &mut Effects) {
         let (name, key) = (identity.node_id.clone(), identity.node_id.key());
         self.on_renamed(identity, now, fx);
-        let Some(member) = self.members.get_mut(&key).filter(|known| known.node_id == name) else {
-            return;
-        };
+        if self.members.get(&key).is_some_and(|known| known.node_id == name) {
+            self.come_up(key, now, fx);
+        }
+    }
+
+    fn come_up(&mut self, key: NodeKey, now: Millis, fx: &mut Effects) {
+        let Some(member) = self.members.get_mut(&key) else { return };
         member.up = true;
         if member.turn % 2 == 1 {
             member.turn += 1;
@@ -535,6 +555,9 @@ impl Membership {
             let Some(member) = self.members.get(&peer).filter(|member| all || !member.up) else {
                 continue;
             };
+            if self.roster.lists(member) {
+                continue;
+            }
             let to = Identity::unknown(member.node_id.clone(), member.addr);
             self.swim.announce(to, now);
         }
@@ -547,7 +570,7 @@ impl Membership {
         let up: BTreeMap<NodeKey, NodeId> = self
             .members
             .iter()
-            .filter(|(_, member)| member.up)
+            .filter(|(_, member)| member.up && !self.roster.lists(member))
             .map(|(key, member)| (*key, member.node_id.clone()))
             .collect();
         for (_, name) in up.iter().filter(|(key, _)| !alive.contains_key(key)) {
@@ -558,35 +581,5 @@ impl Membership {
                 self.on_up(identity, now, fx);
             }
         }
-    }
-}
-
-impl Member {
-    fn new(node_id: NodeId, addr: SocketAddr, info: Option<NodeInfo>) -> Self {
-        let standing = Standing::default();
-        Self {
-            node_id,
-            addr,
-            info,
-            identity: None,
-            up: false,
-            told: false,
-            standing,
-            service: None,
-            turn: 0,
-        }
-    }
-
-    fn persist(&self, fx: &mut Effects) {
-        let stored = StoredMember { addr: self.addr, info: self.info.clone() };
-        const PLAIN: &str = "a member is plain data";
-        let mut body = postcard::to_stdvec(&stored).expect(PLAIN);
-        let turn = self.turn - self.turn % 2;
-        if turn > 0 {
-            // Behind what earlier versions read.
-            body = postcard::to_extend(&turn, body).expect(PLAIN);
-        }
-        let record = MemberRecord { node_id: self.node_id.clone(), body: Bytes::from(body) };
-        fx.batch.put_member(&record);
     }
 }

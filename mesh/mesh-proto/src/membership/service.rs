@@ -12,6 +12,7 @@ use crate::wire::Service;
 impl Membership {
     /// A peer says how it serves.
     pub(crate) fn handle_service(&mut self, peer: NodeKey, service: Service, fx: &mut Effects) {
+        self.refusals.clear(peer);
         if let Some(member) = self.members.get_mut(&peer) {
             member.service = Some(service);
             fx.push(Output::Service { node: peer, service });

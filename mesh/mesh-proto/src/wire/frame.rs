@@ -237,9 +237,9 @@ const ROUTE_CHUNK: u8 = 3;
 const ROUTE_ACK: u8 = 4;
 const ROUTE_CHUNK_ACK: u8 = 5;
 const ROUTE_RESYNC: u8 = 6;
-const REGISTRY_PUT: u8 = 7;
-const REGISTRY_ACK: u8 = 8;
-const SUPERSEDED: u8 = 9;
+pub(super) const REGISTRY_PUT: u8 = 7;
+pub(super) const REGISTRY_ACK: u8 = 8;
+pub(super) const SUPERSEDED: u8 = 9;
 pub(super) const LOOKUP_ASK: u8 = 10;
 pub(super) const LOOKUP_REPLY: u8 = 11;
 const GROUP_DIGESTS: u8 = 12;
@@ -262,7 +262,7 @@ pub(super) const BEGUN: u8 = 28;
 pub(super) const TAKEN_OVER: u8 = 29;
 const BEGINNINGS: u8 = 31;
 const CLOCK: u8 = 32;
-const TRAIL: u8 = 33;
+pub(super) const TRAIL: u8 = 33;
 const SWEEP: u8 = 34;
 pub(super) const BUCKET_TAGS: u8 = 35;
 pub(super) const RETAINED: u8 = 40;
@@ -436,7 +436,7 @@ impl Frame {
     }
 }
 
-fn encode(kind: u8, body: &impl Serialize) -> Bytes {
+pub(super) fn encode(kind: u8, body: &impl Serialize) -> Bytes {
     postcard::to_extend(body, vec![kind])
         .expect("frames hold only what postcard can write, into memory that grows")
         .into()
@@ -460,7 +460,7 @@ where
     Ok((body, if rest.is_empty() { L::default() } else { decode(kind, rest)? }))
 }
 
-fn decode<T: DeserializeOwned>(kind: u8, bytes: &[u8]) -> Result<T, WireError> {
+pub(super) fn decode<T: DeserializeOwned>(kind: u8, bytes: &[u8]) -> Result<T, WireError> {
     match postcard::take_from_bytes(bytes) {
         Ok((body, _later_fields)) => Ok(body),
         Err(error) => Err(WireError::Malformed { kind, detail: error.to_string() }),

@@ -66,6 +66,8 @@ impl Features {
     pub(crate) const CHANNELS: Self = Self(8);
     /// With a new disk, it says when its sessions are back.
     pub(crate) const NEW_DISK: Self = Self(16);
+    /// It is a [leaf](crate::leaves) if it is a unit, and otherwise serves leaves.
+    pub(crate) const LEAVES: Self = Self(32);
 
     pub(crate) fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0

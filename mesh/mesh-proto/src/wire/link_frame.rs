@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::{Frame, WireError};
+use super::frame::{decode, encode};
+use super::{Frame, Listing, Routed, WireError};
 
 // These continue the kinds of `frame.rs`. A node that does not know one skips the frame.
 const WALL_CLOCK: u8 = 36;
@@ -11,6 +12,9 @@ const GRANT: u8 = 42;
 const CHANNEL: u8 = 48;
 const NEW_DISK: u8 = 49;
 const ABSENT_ROUTES: u8 = 50;
+const ROSTER: u8 = 51;
+pub(super) const ROUTED: u8 = 52;
+const LEAF: u8 = 53;
 
 /// A step of the exchange in `core/new_disk.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +30,6 @@ impl NewDiskStep {
 
 /// A frame, with its body as `B` if another module encodes that.
 #[derive(Debug, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "a box would cost every frame an allocation")]
 pub(crate) enum LinkFrame<B = Bytes> {
     Released(Frame),
     /// A reading of the sender's clocks.
@@ -38,6 +41,11 @@ pub(crate) enum LinkFrame<B = Bytes> {
     NewDisk(NewDiskStep),
     /// The exchange in `core/first_routes.rs`.
     AbsentRoutes(B),
+    /// What a server knows of nodes that the receiver does not watch by SWIM.
+    Roster(Vec<Listing>),
+    Routed(Routed),
+    /// From the hub of a leaf to that of its server, or back.
+    Leaf(B),
     /// A frame of the [`Channel`](crate::Channel) with this number.
     Channel {
         number: u8,
@@ -50,8 +58,11 @@ impl<B: AsRef<[u8]>> LinkFrame<B> {
         let (head, body): (&[u8], _) = match self {
             Self::Released(frame) => return frame.encode(),
             Self::NewDisk(step) => return vec![NEW_DISK, *step as u8].into(),
+            Self::Roster(listings) => return encode(ROSTER, listings),
+            Self::Routed(routed) => return encode(ROUTED, routed),
             Self::WallClock(body) => (&[WALL_CLOCK], body),
             Self::Warnings(body) => (&[WARNINGS], body),
+            Self::Leaf(body) => (&[LEAF], body),
             Self::Grant(body) => (&[GRANT], body),
             Self::AbsentRoutes(body) => (&[ABSENT_ROUTES], body),
             Self::Channel { number, body } => (&[CHANNEL, *number], body),
@@ -71,6 +82,9 @@ impl LinkFrame {
                 NewDiskStep::ALL.get(usize::from(step)).copied().map(Self::NewDisk)
             }
             [ABSENT_ROUTES, ..] => Some(Self::AbsentRoutes(bytes.slice(1..))),
+            [ROSTER, ..] => Some(Self::Roster(decode(ROSTER, &bytes[1..])?)),
+            [ROUTED, ..] => Some(Self::Routed(decode(ROUTED, &bytes[1..])?)),
+            [LEAF, ..] => Some(Self::Leaf(bytes.slice(1..))),
             [GRANT, ..] => Some(Self::Grant(bytes.slice(1..))),
             [CHANNEL, number, ..] => Some(Self::Channel { number, body: bytes.slice(2..) }),
             _ => Frame::decode(bytes)?.map(Self::Released),

@@ -8,6 +8,7 @@
 mod departure;
 mod frame;
 mod hello;
+mod leaves;
 mod link_frame;
 mod registry;
 mod relayed;
@@ -24,6 +25,7 @@ pub use frame::{
 };
 pub(crate) use hello::Features;
 pub use hello::{Hello, Received, RouteHead};
+pub(crate) use leaves::{Listing, Reach, Routed, may_be_routed};
 pub(crate) use link_frame::{LinkFrame, NewDiskStep};
 pub use registry::{
     Beginning, BucketDigests, BucketKeys, BucketTags, GroupDigests, LookupAsk, LookupReply,

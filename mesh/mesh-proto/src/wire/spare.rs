@@ -7,6 +7,8 @@ use super::frame::{
     ADMIN, BEGUN, BUCKET_KEYS, BUCKET_TAGS, HANDOVER, LOOKUP_ASK, LOOKUP_REPLY, REGISTRY_FORGET,
     RELAYED, REPAIR_ENTRIES, REPAIR_WANTS, RETAINED, TAKEN_OVER, TRANSIENT,
 };
+use super::leaves::Routed;
+use super::link_frame::ROUTED;
 use super::relayed::Relayed;
 use crate::crdt::retained::RetainedFrame;
 use crate::handover::HandoverFrame;
@@ -41,6 +43,7 @@ pub fn is_transient(frame: &[u8]) -> bool {
 fn within(frame: &[u8]) -> &[u8] {
     match frame {
         [RELAYED, relayed @ ..] => Relayed::frame_in(relayed).unwrap_or(frame),
+        [ROUTED, routed @ ..] => Routed::frame_in(routed).unwrap_or(frame),
         _ => frame,
     }
 }

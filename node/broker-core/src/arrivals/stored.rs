@@ -39,6 +39,7 @@ impl Known {
     }
 
     pub(super) fn delete(&mut self, no: SessionNo, batch: &mut Batch) {
+        self.open.remove(&no);
         if self.stored.remove(&no).is_some() {
             batch.push(Op::Delete { family: Family::Meta, key: key_of(no) });
         }

@@ -137,6 +137,9 @@ fn pass_members(things: &ThingService, core: &MeshCore, settings: Freshness) {
     let (all, mut members) = (core.members(), Members::default());
     let (mut linked, mut missing) = (0, 0);
     for member in &all {
+        if !core.keeps_link_to(member.node_id.key()) {
+            continue;
+        }
         let is_linked = core.is_linked(member.node_id.key(), LinkKind::Bulk);
         match member.info.as_ref().map(|it| it.role) {
             Some(Role::Regional) => {

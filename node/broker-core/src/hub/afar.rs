@@ -3,6 +3,7 @@
 //! | message is marked | comes from | goes to |
 //! |---|---|---|
 //! | unmarked | any node | local sessions |
+//! | upward | a [leaf](crate::leaves) | local sessions, and all interested nodes and regions |
 //! | cross-region | a node of this region | other interested regions |
 //! | cross-region | a node of another region | local sessions, and nodes of this region |
 //!
@@ -11,16 +12,19 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use verge_mesh_proto::crdt::retained::Version;
 use verge_mesh_proto::{NodeInfo, RouteHead};
 use verge_model::{Class, MessageId, Mutation, NodeKey, Now};
 use verge_mqtt_proto::QoS;
 use verge_storage::Batch;
 use verge_storage::key::{CopiedLog, LinkInKey};
 
+use super::leaves::drop_served;
 use super::{Custody, Hub};
 use crate::debts;
+use crate::leaves::Onward;
 use crate::origin_check::{self, Accepted};
-use crate::planner::Plan;
+use crate::planner::{FromLeaf, Plan};
 use crate::record::{ForwardRecord, message_from_afar};
 use crate::router::{ForwardTargets, Origin};
 use crate::shard::api::SessionNo;
@@ -105,8 +109,15 @@ impl Hub {
         if !targets.groups.is_empty() && self.shared.work.is_on() {
             self.collect_forwarded(&message, &mut targets, now);
         }
+        let mut onward = self.shared.leaves.are_used().then(|| Box::new(Onward::of(record)));
+        let upward = onward.as_mut().and_then(|onward| onward.upward.take());
+        let upward = upward.as_ref().filter(|_| self.core.is_leaf(from));
+        if let Some(upward) = upward.filter(|_| !targets.plain) {
+            let from = FromLeaf { leaf: from, message: &message, extent, upward };
+            return self.planner.reassign_for_leaf(from, &targets, now, &mut self.batch);
+        }
         let region = |info: &NodeInfo| info.region == self.core.own().region;
-        let origin = match (crosses, self.core.info(from).is_some_and(region)) {
+        let origin = match (crosses && upward.is_none(), self.core.info(from).is_some_and(region)) {
             (false, _) => Origin::Forwarded(&targets),
             (true, true) => Origin::Leaving(&targets),
             (true, false) => Origin::Entering(&targets),
@@ -126,13 +137,36 @@ impl Hub {
         } else {
             None
         };
+        let sent_as = Version { stamp: message.stamp, node: message.id.node };
         if message.retain && is_for_here {
+            if let Some(accepted) = upward.and_then(|upward| upward.accepted) {
+                let accepted = self.core.time_from(from, message.id.incarnation, accepted);
+                self.shared.retained.order_from_leaf(&mut message, accepted, now.mono);
+            }
             self.shared.retained.order_foreign(&mut message, &mut self.batch);
         }
+        if let Some(onward) = &mut onward {
+            onward.is_from_abroad |= matches!(origin, Origin::Entering(_));
+            if onward.is_from_abroad {
+                self.shared.places.note_abroad(message.id.node);
+            }
+        }
+        self.planner.onward = onward;
         let mut plan =
             self.planner.plan_forwarded(&message, origin, extent, again, now, &mut self.batch);
+        if let Some(upward) = upward {
+            let of = FromLeaf { leaf: from, message: &message, extent, upward };
+            let version =
+                change.as_ref().and_then(|_| self.version_in(from, record, &message, now));
+            self.planner.route_for_leaf(of, version, now, &mut self.batch, &mut plan);
+            self.advise(from, &message, plan.recipients);
+        }
+        if let Some(onward) = self.planner.onward.take() {
+            drop_served(&self.shared, &onward, &mut plan, &mut self.batch);
+        }
         if message.retain {
             self.overtaken.note((&message, routes), &plan, &self.shared.retained);
+            self.review_copies(from, &message.topic, sent_as, now);
         }
         let detours = match Mutation::LateCopiesTaken.is_on() {
             true => Detours::new(),

@@ -60,7 +60,8 @@ impl Hub {
     #[doc(hidden)]
     #[must_use]
     pub fn awaiting_routes(self) -> Self {
-        if self.core.is_joining() || self.shared.unrouted.messages() > 0 {
+        let is_new = self.core.is_joining() && !self.shared.leaves.is_leaf();
+        if is_new || self.shared.unrouted.messages() > 0 {
             self.shared.unrouted.await_routes();
         }
         self

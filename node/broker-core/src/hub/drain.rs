@@ -21,6 +21,9 @@ impl Hub {
         while let Some(event) = self.core.poll_channel() {
             self.take_channel_event(event, now);
         }
+        while let Some(event) = self.core.poll_contact() {
+            self.take_contact_event(event, now);
+        }
         while let Some(output) = self.core.poll_output() {
             match output {
                 CoreOutput::Hello { peer, kind, frame } => {
@@ -67,11 +70,13 @@ impl Hub {
                         && self.shared.add_late_routes(&late, now.mono)
                     {
                         self.mail_all(|| Mail::LateRoutes);
+                        self.backfill_for_leaves(now);
                     }
                 }
                 CoreOutput::RemoteRoutes { origin, added, removed } => {
                     self.promise_routes(&added);
                     self.shared.router.set_remote(origin, &added, &removed);
+                    self.part.note_routes(origin, &added, &removed);
                 }
                 CoreOutput::RemoteHead { origin, head } => {
                     self.shared.router.set_head(origin, head);
@@ -84,9 +89,11 @@ impl Hub {
                 CoreOutput::RegionRoutes { region, added, removed } => {
                     self.promise_routes(&added);
                     self.shared.router.set_region(region, &added, &removed);
+                    self.part.note_routes(region, &added, &removed);
                 }
                 CoreOutput::RegionReach { region, reachable } => {
                     self.shared.router.set_reachable(region, reachable);
+                    self.part.note_reach();
                 }
                 CoreOutput::Carry { region, class, via, upto, records } => {
                     for record in records {

@@ -22,7 +22,10 @@ impl Hub {
         let version = (found.value.stamp, found.value.node);
         let is_news =
             self.shared.retained.compare(found.topic.as_str(), version) == Ordering::Greater;
-        if !is_news || !self.planner.is_subscribed(&self.publication_of(&found, now), &found.value)
+        let is_awaited = self.part.waiting_for(found.topic.as_str()).is_some();
+        if !is_news
+            || is_awaited
+            || !self.planner.is_subscribed(&self.publication_of(&found, now), &found.value)
         {
             return self.keep_found(&found, now);
         }
@@ -65,7 +68,12 @@ impl Hub {
             Some(before) => before.id != message.id,
             None => !message.payload.is_empty(),
         };
-        if is_change {
+        self.tell_leaves_of(topic, now);
+        if is_change && self.shared.leaves.is_leaf() {
+            let waiting = self.part.waiting_for(topic.as_str()).unwrap_or_default();
+            let plan = self.planner.plan_fetched(&message, value, &waiting, now, &mut self.batch);
+            self.deliver_from_afar(plan.deliveries, false);
+        } else if is_change {
             let mut plan = self.planner.plan_learnt(&message, value, now, &mut self.batch);
             // A session that is moving here gets the value from the node that it leaves.
             let planned = plan.deliveries.len();
@@ -75,6 +83,7 @@ impl Hub {
             }
             self.deliver_from_afar(plan.deliveries, false);
         }
+        self.evict_if_needless(topic.as_str());
     }
 
     fn publication_of(&self, found: &Found, now: Now) -> Message {

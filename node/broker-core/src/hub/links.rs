@@ -31,6 +31,7 @@ impl Hub {
     pub(super) fn linked(&mut self, peer: NodeKey, now: Now) {
         self.note_heard(peer);
         self.note_versions();
+        self.reset_leaf_link(peer);
         match self.core.holds_for(peer) {
             true => self.shared.custody.replaced.write().insert(peer),
             false => self.shared.custody.replaced.write().remove(&peer),
@@ -44,6 +45,12 @@ impl Hub {
 
     /// No frame reaches the peer.
     pub(super) fn unlinked(&mut self, peer: NodeKey, now: Now) {
+        self.reset_leaf_link(peer);
+        if self.core.is_routed_to(peer) {
+            // The link was only for joining.
+            return self
+                .with_components(now, |all, cx| all.handle_link_down(peer, LinkKind::Fast, cx));
+        }
         self.shared.silences.begin(peer, now.mono);
         self.with_components(now, |all, cx| all.handle_link_down(peer, LinkKind::Fast, cx));
         self.set_reachable(peer, false);
@@ -52,7 +59,8 @@ impl Hub {
     }
 
     /// Groups choose among nodes in reach.
-    pub(super) fn set_reachable(&self, peer: NodeKey, reachable: bool) {
+    pub(super) fn set_reachable(&mut self, peer: NodeKey, reachable: bool) {
+        self.part.note_reach();
         if !Mutation::ReachNotTold.is_on() {
             self.shared.router.set_reachable(peer, reachable);
         }
@@ -72,7 +80,10 @@ impl Hub {
                 self.core.note_silent(peer, true);
                 self.drain(now);
             }
-            None => self.note_heard(peer),
+            None => {
+                self.note_heard(peer);
+                self.drain(now);
+            }
         }
     }
 

@@ -1,5 +1,8 @@
 //! The view of other nodes that a node's threads share.
 
+use std::collections::BTreeSet;
+
+use verge_mesh_proto::membership::MemberSnapshot;
 use verge_mesh_proto::{Addresses, LinkKind, NodeInfo, Service};
 use verge_model::{NodeKey, Now, Point};
 
@@ -88,12 +91,14 @@ impl Hub {
         // Before a shard can choose a new member.
         self.review_bounds(members.iter().map(|member| member.node_id.key()));
         // Only who says how it serves can be offered a session.
+        let is_open =
+            |member: &&MemberSnapshot| member.up && member.service.is_some_and(|it| it.is_open());
+        let open =
+            BTreeSet::from_iter(members.iter().filter(is_open).map(|member| member.node_id.key()));
         let takes = |info: &NodeInfo| {
-            let member = members.iter().find(|member| member.node_id == info.node_id);
-            let open = member.is_some_and(|member| {
-                member.up && member.service.is_some_and(|service| service.is_open())
-            });
-            open && info.serves_clients() && self.core.is_linked(info.key(), LinkKind::Fast)
+            open.contains(&info.key())
+                && info.serves_clients()
+                && self.core.is_linked(info.key(), LinkKind::Fast)
         };
         let place = |info: &NodeInfo| Place {
             region: info.region.as_str().into(),
@@ -105,11 +110,14 @@ impl Hub {
         let regional = infos.clone().filter(|info| info.role == verge_model::Role::Regional);
         self.shared.places.set_regional(regional.map(NodeInfo::key).collect());
         self.shared.places.set_forgotten(self.core.forgotten().collect());
-        self.shared.places.set(own, infos.map(|info| (info.key(), place(info))).collect());
+        let places = infos.chain(self.core.guests()).map(|info| (info.key(), place(info)));
+        self.shared.places.set(own, places.collect());
         let peers = members.iter().filter_map(|member| {
             let info = self.core.info(member.node_id.key())?;
-            (info.serves_clients() && info.key() != own).then(|| info.key())
+            (info.serves_clients() && self.core.keeps_link_to(info.key())).then(|| info.key())
         });
+        *self.shared.leaves.servers.write() =
+            peers.clone().filter(|it| !self.core.is_leaf(*it)).collect();
         self.shared.set_peers(peers.collect());
     }
 }

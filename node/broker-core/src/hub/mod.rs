@@ -15,7 +15,9 @@ mod components;
 mod copies;
 mod deferred;
 mod drain;
+mod fetch;
 mod learn;
+mod leaves;
 mod links;
 mod live;
 mod lookup;
@@ -99,6 +101,7 @@ pub struct Hub {
     full: OwnMarkers,
     reports: reports::Reports,
     progress: catch_up::Progress,
+    part: leaves::Part,
     /// Set only by a driver of the released interface.
     pub(crate) file_sink: Option<ChannelSink>,
     /// Shards that have not passed the core's barrier, and this hub if it has not.
@@ -156,7 +159,8 @@ impl Hub {
     #[must_use]
     pub fn new(config: HubConfig, core: MeshCore, shared: Arc<NodeShared>) -> Self {
         let mut this = Self {
-            planner: Planner::new(Arc::clone(&shared)),
+            planner: Planner::of_hub(&shared),
+            part: leaves::Part::of(&shared, &core),
             deliveries: (0..config.shards).map(|_| Vec::new()).collect(),
             promise: config.promise,
             components: Components::new(&shared),
@@ -216,6 +220,9 @@ impl Hub {
         }
         self.core.handle_frame(peer, lane, frame, now);
         self.drain(now);
+        if let Some((peer, body)) = self.core.poll_leaf_frame() {
+            self.take_leaf_frame(peer, &body, now);
+        }
         if let Some((peer, frame)) = self.core.poll_warnings() {
             let frame = Inbound::new(peer, frame);
             self.with_components(now, |all, cx| all.handle_frame(Carrier::Warnings, &frame, cx));
@@ -242,6 +249,9 @@ impl Hub {
                 self.full.set(no, markers).iter().for_each(|marker| self.announce_full(marker, now))
             }
             ToHub::UnclaimedSessions(count) => self.note_unclaimed(count, now),
+            ToHub::Fence { shard, ticket } => self.ask_fence(shard, ticket),
+            ToHub::Beginnings { server, sessions } => self.core.tell_beginnings(server, &sessions),
+            ToHub::Subscribed { session, filters } => self.part.note_subscribed(session, &filters),
             ToHub::Inspect(ask) => ask(self),
             ToHub::Send(to, channel, frame) => self.core.send_on(to, channel, &frame),
         }
@@ -332,6 +342,8 @@ impl Hub {
                 if durable.begun.is_some() || durable.filled.is_some() {
                     self.begin_copies_again();
                 }
+                // Its messages come again, and would be backfilled twice.
+                self.planner.recent.iter_mut().for_each(|recent| recent.forget_all());
                 self.shared.warnings().holders.lock().doubt();
                 durable.wills.iter().for_each(|name| self.shared.wills.forget(*name));
                 for (origin, log_id, class, seq) in &durable.custody {
@@ -428,6 +440,7 @@ impl Hub {
     pub fn handle_timeout(&mut self, now: Now) {
         self.core.handle_timeout(now);
         self.repair_timeout(now);
+        self.planner.recent.iter_mut().for_each(|recent| recent.handle_timeout(now.mono));
         self.take_deferred(now);
         self.take_back_timeout(now);
         self.watch_buddy(now);
@@ -461,6 +474,9 @@ impl Hub {
         }
         if self.shared.unrouted.lacks_routes() {
             self.review_routes(now);
+        }
+        if !matches!(self.part, leaves::Part::Peer) {
+            self.end_leaf_turn(now);
         }
         self.restate(now);
         self.share_route_head();

@@ -22,7 +22,7 @@ use verge_storage::record::{Record, RetainedRecord};
 
 use super::Hub;
 use super::deferred::Found;
-use crate::record::{message_from_record, message_to_record};
+use crate::record::message_from_record;
 use crate::retained::{RetainedValue, With};
 
 /// Most peers compared with in one period. One frame of some 60 bytes each, if nothing differs:
@@ -115,7 +115,7 @@ impl Hub {
             .peers()
             .iter()
             .map(|peer| peer.node_id.key())
-            .filter(|key| own < *key)
+            .filter(|key| own < *key && !self.core.is_leaf(*key))
             .collect();
         let after = peers.range(self.repair.last..).filter(|key| **key != self.repair.last);
         let before = peers.range(..=self.repair.last);
@@ -245,7 +245,7 @@ impl Hub {
     }
 
     /// Takes a value another node has, if it is later than what is known here.
-    fn learn(&mut self, peer: NodeKey, sent: &SentValue, now: Now) {
+    pub(super) fn learn(&mut self, peer: NodeKey, sent: &SentValue, now: Now) {
         let decoded = RetainedRecord::decode(&sent.record).map_err(|error| error.to_string());
         let parts = decoded.and_then(|mut record| {
             if let Some(message) = &mut record.message {
@@ -313,22 +313,15 @@ impl Hub {
     fn send_values(&mut self, peer: NodeKey, topics: Vec<Box<str>>) {
         let (mut values, mut bytes) = (Vec::new(), 0);
         for topic in topics {
-            let Some((value, due)) = self.shared.retained.get_due(&topic) else { continue };
-            let record = RetainedRecord {
-                stamp: value.stamp,
-                node: value.node,
-                message: value.message.as_deref().map(message_to_record),
-                extent: value.extent,
-            }
-            .encode();
-            let len = record.len() + topic.len() + 16;
+            let Some(value) = self.shared.retained.sent_value(topic) else { continue };
+            let len = value.record.len() + value.topic.len() + 16;
             if bytes + len > REPAIR_FRAME_BYTES && bytes > 0 {
                 let values = std::mem::take(&mut values);
                 self.send_repair(peer, &RetainedFrame::Values { values });
                 bytes = 0;
             }
             bytes += len;
-            values.push(SentValue { topic, record, due: due.filter(|_| value.message.is_none()) });
+            values.push(value);
         }
         if !values.is_empty() {
             self.send_repair(peer, &RetainedFrame::Values { values });
@@ -340,10 +333,14 @@ impl Hub {
         self.core.send_retained(peer, frame.encode());
     }
 
-    /// Whether a peer keeps retained messages.
+    /// Whether both nodes keep all retained messages.
     fn repairs_with(&self, peer: NodeKey) -> bool {
         let keeps = |key| self.core.info(key).is_some_and(|info| info.serves_clients());
-        self.core.own().serves_clients() && keeps(peer) && self.core.is_linked(peer, LinkKind::Fast)
+        let has_leaf = self.shared.leaves.is_leaf() || self.core.is_leaf(peer);
+        self.core.own().serves_clients()
+            && !has_leaf
+            && keeps(peer)
+            && self.core.is_linked(peer, LinkKind::Fast)
     }
 
     fn with(&self, peer: NodeKey) -> With {

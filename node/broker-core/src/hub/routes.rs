@@ -21,12 +21,24 @@ impl Hub {
         if queue
             .map_or_else(|| self.shared.router.advertises(filter), |it| it.share_group == *filter)
         {
-            self.core.add_route(filter.shared_text(), now);
+            self.add_route(filter.shared_text(), now);
         } else {
-            self.core.remove_route(filter.as_str());
+            self.remove_route(filter.as_str());
         }
         if filter.share().is_some() {
             self.announce_presence(filter.as_str(), now);
+        }
+    }
+
+    fn add_route(&mut self, route: Arc<str>, now: Now) {
+        if self.core.add_route(Arc::clone(&route), now) {
+            self.part.note_own_route(self.shared.node, &route, true);
+        }
+    }
+
+    fn remove_route(&mut self, route: &str) {
+        if self.core.remove_route(route) {
+            self.part.note_own_route(self.shared.node, route, false);
         }
     }
 
@@ -44,11 +56,11 @@ impl Hub {
         let is_plain = self.shared.work.of_group(group).is_none();
         let presence = self.shared.router.presence(group).filter(|_| is_plain);
         if let Some(marker) = presence.and_then(|presence| presence.marker(group)) {
-            self.core.add_route(marker, now);
+            self.add_route(marker, now);
         }
         let outdated = Presence::ALL.into_iter().filter(|other| Some(*other) != presence);
         for marker in outdated.filter_map(|other| other.marker(group)) {
-            self.core.remove_route(&marker);
+            self.remove_route(&marker);
         }
         for refuses in Refuses::ALL {
             self.announce_full(&Marker { filter: group.into(), refuses }, now);
@@ -63,9 +75,9 @@ impl Hub {
                 && self.shared.router.presence(&marker.filter) == Some(Presence::Online)
         };
         if self.full.contains(marker) && !is_served() {
-            self.core.add_route(route.shared_text(), now);
+            self.add_route(route.shared_text(), now);
         } else {
-            self.core.remove_route(route.as_str());
+            self.remove_route(route.as_str());
         }
     }
 

@@ -40,6 +40,19 @@ impl Hub {
         change.map(Box::new)
     }
 
+    /// The version that a leaf's message carries, for the copies that this server makes of it.
+    pub(super) fn version_in(
+        &self,
+        leaf: NodeKey,
+        bytes: &[u8],
+        message: &Message,
+        now: Now,
+    ) -> Option<Record> {
+        let mut record: Record = postcard::from_bytes(ForwardRecord::warning_in(bytes)?).ok()?;
+        record.current.message = message_to_record(message);
+        Some(record.translated(leaf, &*self.shared, now))
+    }
+
     /// Merges a warning from a node of an earlier release, which checks neither topics nor signatures.
     #[cold]
     pub(super) fn merge_legacy(

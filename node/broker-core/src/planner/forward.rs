@@ -71,6 +71,10 @@ impl Planner {
             Some(attachment) => attachment.encode(node, record),
             None => (record.encode(), false),
         };
+        let bytes = match &self.onward {
+            Some(onward) => onward.append_to(bytes),
+            None => bytes,
+        };
         if message.qos == QoS::AtMostOnce && !message.retain && !is_owed {
             plan.transients.push((node, message.class, bytes));
         } else {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use verge_mesh_proto::internal::BEYOND;
 use verge_model::{Class, Extent, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Stored;
@@ -13,6 +14,7 @@ use verge_storage::record::MessageRecord;
 
 use super::{Plan, Planner};
 use crate::debts::put_delivery;
+use crate::leaves::{Onward, Upward};
 use crate::record::{ForwardRecord, message_to_record};
 use crate::router::{ForwardTargets, GroupMember};
 use crate::shard::api::{Delivery, ShardIndex};
@@ -44,7 +46,7 @@ pub(crate) enum Moved {
 }
 
 impl Plan {
-    fn take(&mut self, moved: Moved) {
+    pub(super) fn take(&mut self, moved: Moved) {
         match moved {
             Moved::Here(shard, delivery) => {
                 self.stored |= delivery.stored.is_stored();
@@ -75,7 +77,10 @@ impl Planner {
             let moved = group.filter(|_| targets.hops < HOPS_MAX).and_then(|group| {
                 let hops = targets.hops + 1;
                 let of = MovedMessage { message, group: &group, hops, not: &[] };
+                // A leaf is told of other members only while it has one itself.
+                let upward = self.shared.leaves.is_leaf().then_some(GroupMember::Region(BEYOND));
                 self.give_other(of, false, now, batch)
+                    .or_else(|| Some(self.give_to(upward?, of, now, batch)))
             });
             match moved {
                 Some(moved) => plan.take(moved),
@@ -136,7 +141,11 @@ impl Planner {
                     // Whoever has members there may have it.
                     routes: None,
                 };
-                let record = record.encode();
+                let mut record = record.encode();
+                if self.shared.leaves.is_leaf() {
+                    record = Onward { upward: Some(Upward::default()), ..Onward::default() }
+                        .append_to(record);
+                }
                 self.shared.counters.forwarded(1);
                 if message.qos == QoS::AtMostOnce {
                     return Moved::Transient(node, message.class, record);

@@ -27,13 +27,21 @@ impl Planner {
     pub(crate) fn of_shard(config: &ShardConfig, shared: &Arc<NodeShared>) -> Self {
         let LateWindow { age_max, bytes_max } = config.terms.late_window;
         let window = LateWindow { age_max, bytes_max: bytes_max / usize::from(config.count) };
-        let keeps = config.mesh && !age_max.is_zero() && bytes_max > 0;
+        let keeps = config.mesh && !shared.leaves.is_leaf() && !age_max.is_zero() && bytes_max > 0;
         let recent = keeps.then(|| Box::new(Recent::new(window, shared)));
         let unrouted = config.mesh.then(|| {
             let (shard, shards) = (config.index.0, config.count);
             Box::new(UnroutedLog::restore(shard, shards, shared.store(), &shared.unrouted))
         });
         Self { recent, unrouted, ..Self::new(Arc::clone(shared)) }
+    }
+
+    /// The planner of a hub: a server keeps what it lately routed for its leaves.
+    pub(crate) fn of_hub(shared: &Arc<NodeShared>) -> Self {
+        let routes_for_leaves = shared.leaves.are_used() && !shared.leaves.is_leaf();
+        let recent =
+            routes_for_leaves.then(|| Box::new(Recent::new(LateWindow::default(), shared)));
+        Self { recent, ..Self::new(Arc::clone(shared)) }
     }
 
     /// Whether such a message is kept for routes that come late.

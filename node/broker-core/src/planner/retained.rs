@@ -26,7 +26,7 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use rustc_hash::FxBuildHasher;
-use verge_model::{Extent, Hlc, NodeKey, Now};
+use verge_model::{Extent, Hlc, NodeKey, Now, Reach};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
@@ -35,7 +35,7 @@ use verge_storage::record::RetainedRecord;
 use super::{Plan, Planner};
 use crate::record::{ForwardRecord, message_to_record};
 use crate::retained::RetainedValue;
-use crate::router::{Audience, ForwardTargets, Matches, Origin};
+use crate::router::{Audience, ForwardTargets, Match, Matches, Origin};
 use crate::shard::api::SessionNo;
 
 /// Every subscription outside groups.
@@ -89,6 +89,44 @@ impl Planner {
     ) -> Plan {
         self.find_early(message, value.node, Origin::Forwarded(&PLAIN), value.extent);
         self.plan_matches(&self.matches, message, None, now, batch)
+    }
+
+    /// The same at a leaf. The sessions in `waiting` get it as the retained message of their SUBSCRIBE, and
+    /// those that are moving here have it from the node that they leave.
+    pub(crate) fn plan_fetched(
+        &mut self,
+        message: &Arc<Message>,
+        value: &RetainedValue,
+        waiting: &BTreeSet<SessionNo>,
+        now: Now,
+        batch: &mut Batch,
+    ) -> Plan {
+        self.find_early(message, value.node, Origin::Forwarded(&PLAIN), value.extent);
+        let (topic, mut plan) = (message.topic.as_str(), Plan::default());
+        let is_new =
+            |found: &Match| waiting.contains(&found.session) && !message.payload.is_empty();
+        let (mut new, mut others): (Vec<_>, Vec<_>) =
+            self.matches.locals.iter().cloned().partition(is_new);
+        let is_arriving =
+            |found: &mut Match| self.shared.arrivals.is_bringing(found.session, topic);
+        if others.extract_if(.., is_arriving).count() > 0 {
+            self.forget_early(topic, value);
+        }
+        self.deliver(others.iter(), message, now, batch, &mut plan);
+        new.iter_mut().for_each(|found| found.retain_as_published = true);
+        let replayed = value.restatement(&message.topic, message.qos, &self.shared, now.wall);
+        self.deliver(new.iter(), &replayed, now, batch, &mut plan);
+        plan
+    }
+
+    /// The nodes of this region whose routes match a value. `message` stands for it.
+    pub(crate) fn nodes_wanting(
+        &mut self,
+        message: &Message,
+        value: &RetainedValue,
+    ) -> BTreeSet<NodeKey> {
+        self.find(message, value.node, Origin::Entering(&PLAIN), value.extent, Audience::Nobody);
+        self.matches.remotes.iter().map(|remote| remote.node).collect()
     }
 
     /// Some subscriber was not sent such a value after all, so its addressed copy must reach everybody.
@@ -217,9 +255,17 @@ impl Planner {
             crosses: false,
             routes: None,
         };
-        let peers = self.shared.peers();
+        // Leaves fetch what they need, except what is only for the nodes around a place.
+        let is_fetched = self.shared.leaves.are_used() && !matches!(extent.reach, Reach::Radius(_));
+        let peers = if is_fetched {
+            self.shared.leaves.servers.read().clone()
+        } else {
+            self.shared.peers()
+        };
         let others = peers.iter().copied().filter(|node| {
-            within.holds(*node, false) && matches.remotes.iter().all(|remote| remote.node != *node)
+            (*node != message.id.node || self.onward.is_none())
+                && within.holds(*node, false)
+                && matches.remotes.iter().all(|remote| remote.node != *node)
         });
         // With these the peer tells which of its sessions get the message at an earlier owner.
         let heads = self.shared.router.heads(others.clone());

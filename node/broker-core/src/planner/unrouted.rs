@@ -15,10 +15,13 @@ use crate::topics::Topic;
 use crate::unrouted::Row;
 
 impl Planner {
-    /// Whether such a message is stored instead of being forwarded.
+    /// Whether such a message is stored to be routed later: by this node, or by a leaf's server.
     #[inline]
     pub(crate) fn defers(&self, topic: &Topic, qos: QoS) -> bool {
-        self.unrouted.as_ref().is_some_and(|log| log.is_open(&self.shared.unrouted))
+        let shared = &self.shared;
+        self.unrouted
+            .as_ref()
+            .is_some_and(|log| log.is_open(&shared.unrouted) || shared.leaves.is_leaf())
             && qos != QoS::AtMostOnce
             && topic.rules.scope != Scope::Node
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use verge_mesh_proto::internal::BEYOND;
 use verge_model::{Circle, Extent, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
@@ -107,27 +108,39 @@ impl Planner {
         }
         self.attachment = change.delta.take().map(|delta| self.attachment_of(delta, is_stored));
         let mut plan = self.plan_accepted(topic, message, extent, None, now, batch);
-        let owed = self.attachment.as_ref().map(|it| it.owed.lock().clone());
-        for node in owed.into_iter().flatten() {
-            let (targets, record) = (ForwardTargets::default(), message_to_record(message));
-            let copy =
-                ForwardRecord { targets, message: record, extent, crosses: false, routes: None };
-            self.send(node, message, &copy, batch, &mut plan);
-        }
-        self.attachment = None;
+        self.send_owed(message, extent, batch, &mut plan);
         plan.stored |= is_stored;
         self.reconcile(&change, message, now, batch, &mut plan);
         Ok(plan)
     }
 
-    fn attachment_of(&self, mut delta: Record, is_stored: bool) -> Box<Attachment> {
+    /// Sends the attached version to the nodes that must store it and have had no copy, and detaches it.
+    pub(super) fn send_owed(
+        &mut self,
+        message: &Message,
+        extent: Extent,
+        batch: &mut Batch,
+        plan: &mut Plan,
+    ) {
+        let owed = self.attachment.as_ref().map(|it| it.owed.lock().clone());
+        for node in owed.into_iter().flatten().filter(|node| *node != message.id.node) {
+            let (targets, record) = (ForwardTargets::default(), message_to_record(message));
+            let copy =
+                ForwardRecord { targets, message: record, extent, crosses: false, routes: None };
+            self.send(node, message, &copy, batch, plan);
+        }
+        self.attachment = None;
+    }
+
+    pub(super) fn attachment_of(&self, mut delta: Record, is_stored: bool) -> Box<Attachment> {
         let (shared, peers) = (&*self.shared, self.shared.peers());
         let is_owed = |node: &NodeKey| {
             is_stored
                 && (delta.is_cut_short() || delta.concerns(*node, shared))
                 && delta.may_reach(*node, shared)
         };
-        let owed = BTreeSet::from_iter(peers.iter().copied().filter(is_owed)).into();
+        let next_hop = |node| if shared.leaves.is_leaf() { BEYOND } else { node };
+        let owed = BTreeSet::from_iter(peers.iter().copied().filter(is_owed).map(next_hop)).into();
         // The receiver takes them from the message.
         let message = &mut delta.current.message;
         (message.payload, message.properties) = <_>::default();

@@ -15,6 +15,7 @@
 //!      └────────────────┴────────── tombstone_ttl later ──────────┘
 //! ```
 
+mod copies;
 mod index;
 mod publication;
 mod store;

@@ -29,6 +29,9 @@ const TOPIC_COPIES: usize = 3;
 /// Bytes of a level: half of a node of the trie, since it takes two topics to unfold one.
 const LEVEL_BYTES: usize = 40;
 
+/// Most replaced messages that wait for the hub. A leaf finds the others on its next link.
+const REPLACED_MAX: usize = 65_536;
+
 /// Values by topic.
 #[derive(Debug, Default)]
 pub(super) struct Store {
@@ -50,6 +53,8 @@ pub(super) struct Store {
     tombstones: BTreeSet<(UnixMillis, Box<str>)>,
     /// For other nodes; there once it was asked for.
     index: Option<Box<Index>>,
+    /// At a server of leaves, the messages that some leaf may still hold.
+    pub(super) replaced: Option<Vec<RetainedValue>>,
     pub(super) quotas: Arc<[RealmQuota]>,
     /// Messages by the realm of their publisher, if there are quotas.
     by_realm: BTreeMap<Box<str>, usize>,
@@ -62,7 +67,7 @@ struct Slot {
     due: Option<UnixMillis>,
     /// When it was set, if its stamp was ahead of the clock then; else 0.
     ahead_at: Millis,
-    /// When it was set, if it has an author; 0 if that was before the start.
+    /// When it was set; 0 if that was before the start.
     set_at: Millis,
     /// The author of a tombstone, which has no message to say so.
     removed_by: Option<Box<Author>>,
@@ -99,10 +104,10 @@ impl Store {
         now.since(self.slots.get(topic).map_or(Millis(0), |slot| slot.set_at))
     }
 
-    pub(super) fn note_author(&mut self, topic: &str, author: Author, now: Millis) {
+    pub(super) fn note_author(&mut self, topic: &str, author: Option<Author>, now: Millis) {
         if let Some(slot) = self.slots.get_mut(topic) {
             slot.set_at = now;
-            slot.removed_by = slot.value.message.is_none().then(|| Box::new(author));
+            slot.removed_by = author.filter(|_| slot.value.message.is_none()).map(Box::new);
         }
     }
 
@@ -149,7 +154,26 @@ impl Store {
             Some(message) => message.expires_at,
             None => Some(value.stamp.wall() + tombstone_ttl),
         };
+        if let Some(replaced) = self.replaced.as_mut().filter(|all| all.len() < REPLACED_MAX)
+            && let Some(Slot { value: old, .. }) = self.slots.get(topic).map(Box::as_ref)
+            && (old.node != value.node || old.extent != value.extent)
+        {
+            replaced.push(old.clone());
+        }
         self.replace(topic, Slot::new(value, due));
+    }
+
+    /// Forgets a topic.
+    pub(super) fn remove(&mut self, topic: &str) {
+        let Some(value) = self.get(topic) else { return };
+        self.replace(topic, Slot::new(RetainedValue { message: None, ..value.clone() }, None));
+        self.remove_tombstone(topic);
+    }
+
+    fn remove_tombstone(&mut self, topic: &str) {
+        self.slots.remove(topic);
+        self.tombstone_memory -= memory_bytes(topic, None);
+        self.index.iter_mut().for_each(|index| index.set(topic, None));
     }
 
     /// Makes tombstones of messages that have expired, at most `limit`.
@@ -194,11 +218,7 @@ impl Store {
                 break;
             }
             let (_, topic) = self.tombstones.pop_first().expect("it is not empty");
-            self.slots.remove(&topic);
-            self.tombstone_memory -= memory_bytes(&topic, None);
-            if let Some(index) = &mut self.index {
-                index.set(&topic, None);
-            }
+            self.remove_tombstone(&topic);
             forgotten.push(TopicName::try_from(topic).expect("it was given as a topic name"));
         }
         forgotten

@@ -26,7 +26,7 @@ const ALIVE_AFTER: Duration = Duration::from_secs(5);
 pub(super) struct Author {
     client: u64,
     writer: Writer,
-    message: MessageId,
+    pub(super) message: MessageId,
 }
 
 impl Author {
@@ -123,8 +123,6 @@ impl Retained {
 
     /// A message or a removal has just become its topic's value.
     pub(crate) fn note_author(&self, message: &Message, now: Now) {
-        if let Some(author) = Author::of(message) {
-            self.store.write().note_author(message.topic.as_str(), author, now.mono);
-        }
+        self.store.write().note_author(message.topic.as_str(), Author::of(message), now.mono);
     }
 }

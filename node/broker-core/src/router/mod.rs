@@ -446,6 +446,9 @@ impl Router {
             Origin::Entering(_) => Whom::IN_REGION,
         };
         let pressure = &self.pressure;
+        if origin == Origin::Here && nodes.is_wanted_above(topic) {
+            out.add_remote(verge_mesh_proto::internal::BEYOND, true);
+        }
         let awake = false;
         let ask =
             Ask { topic, publisher, whence, nodes, settings, pressure, whom, awake, not: &[] };

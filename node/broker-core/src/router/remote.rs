@@ -7,10 +7,11 @@ use verge_mesh_proto::RouteHead;
 use verge_model::NodeKey;
 
 use super::presence::Presence;
+use super::trie::LevelTrie;
 
 /// How likely a node or region is to deliver a group's message now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(crate) enum Standing {
     /// It is reachable, and a member is connected there as far as is known.
     Online,
     /// It is reachable, and all members there are offline.
@@ -53,9 +54,50 @@ pub struct RemoteNodes {
     markers: FxHashMap<Box<str>, Vec<(NodeKey, Presence)>>,
     /// The groups that join a work queue. It has their messages, so no member is chosen at any node.
     pub(super) collected: BTreeSet<Box<str>>,
+    /// At a [leaf](crate::leaves), the filters that its servers do not want. They may want all else.
+    unwanted: Option<Box<LevelTrie<()>>>,
+}
+
+/// Where a shared subscription has members.
+#[derive(Debug, Default)]
+pub(crate) struct GroupMembers {
+    pub(crate) here: Option<Presence>,
+    /// Nodes and regions.
+    pub(crate) elsewhere: Vec<(NodeKey, Standing)>,
 }
 
 impl super::Router {
+    /// Makes every message that is published here go to this leaf's servers too.
+    pub(crate) fn send_all_upward(&self) {
+        let remotes = &mut self.table.write().remotes;
+        remotes.is_a_region(verge_mesh_proto::internal::BEYOND);
+        remotes.unwanted = Some(Box::default());
+        self.changed();
+    }
+
+    pub(crate) fn set_unwanted(&self, filter: &str, is_unwanted: bool) {
+        match &mut self.table.write().remotes.unwanted {
+            Some(unwanted) if is_unwanted => _ = unwanted.get_or_insert_with(filter, || ()),
+            Some(unwanted) => _ = unwanted.remove(filter),
+            None => {}
+        }
+        self.changed();
+    }
+
+    /// The members of a group, named by its whole filter. That of a work queue has none.
+    pub(crate) fn members_of(&self, group: &str) -> GroupMembers {
+        let (parts, table) = (super::FilterParts::of(group), self.table.read());
+        let found = table.entry(parts.filter).and_then(|entry| entry.group(parts.text));
+        let found = found.filter(|_| !table.remotes.collected.contains(group));
+        found.map_or_else(GroupMembers::default, |found| {
+            let standing = |node: &NodeKey| (*node, table.remotes.standing(*node, group));
+            GroupMembers {
+                here: found.presence(),
+                elsewhere: found.remotes().iter().map(standing).collect(),
+            }
+        })
+    }
+
     /// Says whether a group joins a work queue.
     pub(crate) fn set_collected(&self, group: &verge_mqtt_proto::TopicFilter, is_collected: bool) {
         let collected = &mut self.table.write().remotes.collected;
@@ -66,6 +108,16 @@ impl super::Router {
 }
 
 impl RemoteNodes {
+    /// Whether this node is a leaf whose servers may want a topic.
+    #[inline]
+    pub(super) fn is_wanted_above(&self, topic: &str) -> bool {
+        self.unwanted.as_ref().is_some_and(|unwanted| {
+            let mut is_wanted = true;
+            unwanted.filters_matching(topic, |()| is_wanted = false);
+            is_wanted
+        })
+    }
+
     /// Says how far a node's routes are known.
     pub fn set_head(&mut self, node: NodeKey, head: RouteHead) {
         self.heads.insert(node, head);

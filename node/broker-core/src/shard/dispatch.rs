@@ -95,6 +95,11 @@ impl Shard {
             }
             ToShard::ClaimOwnSessions => super::handover::offer::claim_own_sessions(self, now),
             ToShard::RoutesKnown => unrouted::begin(self),
+            ToShard::ContactDropped(node) => {
+                self.peers.remove(&node);
+                self.partition.miss_no_more(node);
+            }
+            ToShard::FencePassed(upto) => super::handover::fence::passed(self, upto, now),
             ToShard::QueuesChanged => membership::review_all(self, now),
             ToShard::Offer(offer) => workers::send::take_offer(self, *offer, now),
             ToShard::Things(step) => things::commit(self, *step, now),

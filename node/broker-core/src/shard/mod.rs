@@ -276,6 +276,7 @@ pub struct Shard {
     peer_events: PeerEvents,
     /// Publish barriers: clients whose earlier messages are still on other nodes.
     barriers: PublishBarriers,
+    fences: handover::fence::Fences,
     /// The nodes to which this node has a link.
     peers: BTreeSet<NodeKey>,
     /// Sessions that other nodes were asked to claim.
@@ -336,6 +337,7 @@ impl Shard {
             importing: BTreeSet::new(),
             peer_events: PeerEvents::default(),
             barriers: PublishBarriers::default(),
+            fences: <_>::default(),
             parking: Parking::default(),
             scan: Scan::default(),
             wall_clock: WallClock::default(),

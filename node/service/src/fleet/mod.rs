@@ -11,11 +11,12 @@
 //! | `draining` | the tasks that finish narrowing a grant |
 //! | `revisions`, `layer` | the mesh's configuration, and one node's share of it |
 //! | `apply`, `rollout` | the task that applies it, and the issuer's order of restarts |
-//! | `status`, `routes` | what other nodes ask |
+//! | `status`, `backhaul`, `routes` | what other nodes ask |
 
 mod applicant;
 mod apply;
 mod attempts;
+mod backhaul;
 mod certificates;
 mod draining;
 mod error;
@@ -137,6 +138,7 @@ pub struct Fleet {
     history: Mutex<History>,
     revised: Notify,
     health: Mutex<status::Health>,
+    backhaul: Mutex<backhaul::Backhaul>,
     revoked: Notify,
     stop: watch::Sender<bool>,
 }
@@ -164,6 +166,7 @@ impl Fleet {
             history: Mutex::default(),
             revised: Notify::new(),
             health: Mutex::default(),
+            backhaul: Mutex::default(),
             revoked: Notify::new(),
             stop: watch::Sender::new(false),
         };
@@ -187,6 +190,7 @@ impl Fleet {
         let (this, mut stop) = (Arc::clone(self), self.stop.subscribe());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         self.managed.has_started();
+        backhaul::open(self, links.clone());
         Builder::new().name("fleet".into()).spawn(move || {
             let (fleet, host) = (&*this, &*host);
             let tasks = async {
@@ -200,6 +204,7 @@ impl Fleet {
                     draining::follow(fleet, host),
                     draining::confirm(fleet, host),
                     status::sample(fleet),
+                    backhaul::run(fleet),
                 )
             };
             runtime.block_on(async {
@@ -208,6 +213,7 @@ impl Fleet {
                     _ = stop.wait_for(|stop| *stop) => {}
                 }
             });
+            backhaul::close(fleet);
             // A hanging name look-up must not hold up the node's end.
             runtime.shutdown_background();
         })

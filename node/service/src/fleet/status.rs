@@ -104,6 +104,9 @@ pub struct Status {
     pub clients: u64,
     /// Messages and rows that wait for clients, nodes, the cloud tier and destinations.
     pub backlog: u64,
+    /// The mesh's IP packets in both directions in this calendar month (UTC). Earlier releases do not count them.
+    #[serde(default)]
+    pub backhaul_month_bytes: Option<u64>,
     /// What is wrong.
     pub alarms: Vec<Alarm>,
 }
@@ -189,6 +192,7 @@ impl Fleet {
             disk_size_bytes: size,
             clients: 0,
             backlog: 0,
+            backhaul_month_bytes: self.backhaul.lock().count(),
             alarms,
         }
     }
@@ -225,6 +229,16 @@ impl Fleet {
         let metric =
             ("storage_size_bytes", "Free and used bytes on the file system of the data directory");
         families.add(metric, &[], status.disk_size_bytes as f64);
+        let traffic = self.backhaul.lock().counted;
+        for (direction, bytes) in
+            [("sent", traffic.sent_bytes), ("received", traffic.received_bytes)]
+        {
+            let metric = ("mesh_backhaul_bytes_total", "Bytes of the mesh's IP packets");
+            families.add(metric, &[("direction", direction)], bytes as f64);
+        }
+        let metric =
+            ("mesh_backhaul_month_bytes", "Bytes of the mesh's IP packets in this calendar month");
+        families.add(metric, &[], status.backhaul_month_bytes.unwrap_or(0) as f64);
         families
     }
 

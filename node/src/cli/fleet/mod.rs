@@ -83,6 +83,7 @@ pub(super) fn run(args: &CtlArgs, command: &FleetCommand, page: &str) -> Result<
                 "DISK FREE",
                 "CLIENTS",
                 "BACKLOG",
+                "BACKHAUL",
                 "ALARMS",
             ];
             list("fleet", &titles, status)?
@@ -125,7 +126,7 @@ pub(super) fn warn_of_unanswered(answer: &Value) {
 fn status(node: &Value) -> Vec<String> {
     let (mut row, it) = (fields(node, &["node_id", "role", "state"]), &node["status"]);
     if it.is_null() {
-        row.extend(std::iter::repeat_n("-".to_owned(), 10).chain([whole(&node["error"])]));
+        row.extend(std::iter::repeat_n("-".to_owned(), 11).chain([whole(&node["error"])]));
         return row;
     }
     let mut kinds: Vec<String> =
@@ -140,6 +141,7 @@ fn status(node: &Value) -> Vec<String> {
         ["memory_bytes", "disk_free_bytes"].map(|field| bytes(it[field].as_u64().unwrap_or(0))),
     );
     row.extend(fields(it, &["clients", "backlog"]));
+    row.push(it["backhaul_month_bytes"].as_u64().map_or("-".to_owned(), bytes));
     row.push(if kinds.is_empty() { "-".to_owned() } else { kinds.join(",") });
     row
 }

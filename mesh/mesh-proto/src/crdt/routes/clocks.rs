@@ -59,6 +59,19 @@ impl Clocks {
         self.peers.insert(peer, Clock { life, least });
     }
 
+    /// When a frame would have arrived without delays that the peer sent at this reading. `None` if that
+    /// was in another incarnation of either node.
+    pub(crate) fn arrival(
+        &self,
+        peer: NodeKey,
+        incarnation: Incarnation,
+        theirs: Millis,
+    ) -> Option<Millis> {
+        let Clock { life: (known, _), least: [least, before] } = self.peers.get(&peer)?;
+        let arrival = u64::try_from(i128::from(theirs.0) + least.min(before)).ok()?;
+        (*known == incarnation).then_some(Millis(arrival))
+    }
+
     pub(super) fn forget(&mut self, peer: NodeKey) {
         self.peers.remove(&peer);
     }

@@ -32,13 +32,15 @@ pub(super) struct Abroad {
     homes: BTreeMap<NodeKey, Homes>,
     /// The roadside units whose handshake has shown that they answer other regions.
     pub(super) units: BTreeSet<NodeKey>,
+    /// At a leaf, the nodes that are known to be of this region. Other nodes know all of them.
+    pub(super) near: Option<BTreeSet<NodeKey>>,
 }
 
 impl Abroad {
     /// Takes note of a node of another region.
     pub(super) fn place(&mut self, node: NodeKey, region: NodeKey, is_home: bool) {
         let before = self.nodes.insert(node, (region, is_home));
-        if before != Some((region, is_home)) {
+        if before != Some((region, is_home)) && (is_home || before.is_some()) {
             let left = before.map(|(region, _)| region);
             [Some(region), left].into_iter().flatten().for_each(|region| self.choose(region));
         }
@@ -46,9 +48,15 @@ impl Abroad {
 
     pub(super) fn forget(&mut self, node: NodeKey) {
         self.units.remove(&node);
-        if let Some((region, _)) = self.nodes.remove(&node) {
+        self.near.iter_mut().for_each(|near| _ = near.remove(&node));
+        if let Some((region, true)) = self.nodes.remove(&node) {
             self.choose(region);
         }
+    }
+
+    /// Whether a node's region is known.
+    pub(super) fn is_placed(&self, node: NodeKey) -> bool {
+        self.is_abroad(node) || self.near.as_ref().is_none_or(|near| near.contains(&node))
     }
 
     /// Whether there is no other region.

@@ -19,7 +19,6 @@ use crate::effects::Effects;
 use crate::limits::{
     DIRTY_ENTRIES_MAX, PUTS_UNANSWERED_BYTES_MAX, PUTS_UNANSWERED_MAX, REGISTRY_PORTION_BYTES,
 };
-use crate::output::LinkKind;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlogs {
@@ -111,7 +110,7 @@ impl Registry {
         again: bool,
         fx: &mut Effects,
     ) {
-        if !fx.established(peer, LinkKind::Fast) {
+        if !fx.reaches(peer) {
             return;
         }
         let (mut bytes, mut last) = (0, None);
@@ -139,6 +138,7 @@ mod tests {
     use super::*;
     use crate::effects::LinkState;
     use crate::limits::STRAYS_AT_ONCE;
+    use crate::output::LinkKind;
     use crate::output::{Output, Ticket};
     use crate::wire::{Frame, RegistryAck, RegistryPut};
 

@@ -14,7 +14,7 @@
 //! connects to two nodes at once. This state is in memory only: a new or restarted replica learns
 //! it from the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use rustc_hash::FxHashMap;
 use verge_model::{ClientKey, Incarnation, NodeKey};
@@ -32,6 +32,8 @@ use crate::wire::{Beginning, Frame, SessionName};
 pub(super) struct Begun {
     recent: FxHashMap<u64, (NodeKey, u64)>,
     older: FxHashMap<u64, (NodeKey, u64)>,
+    /// The leaves that clients have just left, oldest first.
+    left: VecDeque<Beginning>,
     /// Which life of each member was told all this.
     told: BTreeMap<NodeKey, Incarnation>,
 }
@@ -79,6 +81,11 @@ impl Registry {
         let SessionName { client, session } = begun;
         let last = self.begun.note(client.stable_hash(), at, session);
         let Some((node, session)) = last.filter(|(node, _)| *node != at) else { return };
+        if fx.routing.leaves.contains(&node) {
+            let left = &mut self.begun.left;
+            left.push_back(Beginning { hash: client.stable_hash(), node, session });
+            left.drain(..left.len().saturating_sub(BEGUN_FRAME));
+        }
         if self.speaks(&client, fx) {
             let ended = SessionName { client, session };
             match node == self.own {
@@ -86,6 +93,21 @@ impl Registry {
                 false => drop(fx.send(node, Lane::Control, &Frame::TakenOver(ended))),
             }
         }
+    }
+
+    /// The nodes at which a client may be connected.
+    pub(crate) fn hosts_of(&self, client: &ClientKey) -> Vec<NodeKey> {
+        let (Begun { recent, older, .. }, hash) = (&self.begun, client.stable_hash());
+        let begun = recent.get(&hash).or_else(|| older.get(&hash)).map(|(node, _)| *node);
+        let entry = self.entry(client);
+        entry.iter().flat_map(|it| it.open_fragments()).map(|it| it.node).chain(begun).collect()
+    }
+
+    /// The leaf of a client's session before the one that has just begun. It may have withdrawn the Will
+    /// here, and still have to send it.
+    pub(crate) fn leaf_left_by(&self, client: &ClientKey) -> Option<NodeKey> {
+        let hash = client.stable_hash();
+        self.begun.left.iter().rfind(|left| left.hash == hash).map(|left| left.node)
     }
 
     /// Tells a peer in this life of it, once, what it should remember as a home.
@@ -115,6 +137,18 @@ impl Registry {
     /// Another home says what it remembers.
     pub(crate) fn handle_beginnings(&mut self, known: Vec<Beginning>) {
         known.into_iter().for_each(|beginning| self.begun.learn(beginning));
+    }
+
+    /// A leaf names the clients that are connected to it. They have left any leaf that is out of reach.
+    pub(crate) fn handle_leaf_beginnings(&mut self, known: Vec<Beginning>, fx: &Effects) {
+        for Beginning { hash, node, session } in known {
+            let last = self.begun.note(hash, node, session);
+            if let Some((other, session)) = last
+                .filter(|(other, _)| *other != node && (*other == self.own || fx.reaches(*other)))
+            {
+                self.begun.note(hash, other, session);
+            }
+        }
     }
 
     /// Whether this node is the first of a client's homes that is in reach.

@@ -184,7 +184,11 @@ impl Registry {
         };
         let entry =
             known.into_iter().chain(said).reduce(|all, it| merged(&all, &it).unwrap_or(all));
-        fx.send(to, Lane::Control, &Frame::LookupReply(LookupReply { id: ask.id, entry }));
+        let reply = LookupReply { id: ask.id, entry };
+        match fx.routing.leaves.contains(&to) {
+            true => fx.routing.replies.push((to, reply)),
+            false => _ = fx.send(to, Lane::Control, &Frame::LookupReply(reply)),
+        }
     }
 }
 

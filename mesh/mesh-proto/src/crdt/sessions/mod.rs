@@ -33,6 +33,7 @@ pub(crate) mod entry;
 mod first;
 mod homes;
 mod lag;
+mod leaf;
 mod lookup;
 mod registry;
 mod remind;

@@ -33,6 +33,7 @@ use super::stored::StoredEntries;
 use super::table::{Table, bucket_of, group_of, hashes_of};
 use super::untold::Untold;
 use crate::effects::Effects;
+use crate::handover::{Body, HandoverFrame, Refusal};
 use crate::limits::{DIRTY_ENTRIES_MAX, HOMES, STRAYS_AT_ONCE};
 use crate::output::{Lane, LinkKind, Output};
 use crate::wire::{Frame, RegistryAck, RegistryItem, RegistryPut, Superseded};
@@ -55,7 +56,7 @@ pub(crate) struct Registry {
     pub(super) has_strays: bool,
     /// Buckets with entries that homes in other regions have yet to be told, since too many waited.
     put_off: BTreeSet<(u8, u8)>,
-    candidates: Vec<Candidate>,
+    pub(super) candidates: Vec<Candidate>,
     /// Entries here that some home may lack.
     dirty: BTreeMap<ClientKey, Dirty>,
     /// Entries of ended sessions; their first homes see to them.
@@ -84,6 +85,8 @@ pub(super) struct Merged {
     clean: bool,
     /// Nodes with logs that were open, and that a later session does without.
     replaced: Vec<NodeKey>,
+    /// Those of the logs that a clean start has named.
+    discarded: Vec<Claim>,
 }
 
 impl Registry {
@@ -211,6 +214,7 @@ impl Registry {
     pub(crate) fn tick(&mut self, now: Millis, fx: &mut Effects) {
         self.first.note_repair_period();
         self.go_on_anyway(fx);
+        self.repeat_routed_puts(fx);
         self.offer_strays(fx);
         self.begin_forgetting(now, fx);
         let linked = |peer: &NodeKey| fx.established(*peer, LinkKind::Fast);
@@ -222,13 +226,20 @@ impl Registry {
 
     pub(crate) fn handle_put(&mut self, peer: NodeKey, put: RegistryPut, fx: &mut Effects) {
         let RegistryPut { id, item: RegistryItem { client, entry } } = put;
-        let merged = RegistryEntry::decode(&entry).and_then(|entry| self.merge(&client, entry, fx));
+        let mut is_unasked = false;
+        let merged = RegistryEntry::decode(&entry).and_then(|entry| {
+            is_unasked = entry.is_unasked();
+            self.merge(&client, entry, fx)
+        });
         let Ok(merged) = merged else {
             // Not the peer's fault alone: it may carry what another node made.
             self.refused += 1;
             return;
         };
         self.notify_losers(&client, &merged, Some(peer), fx);
+        if is_unasked && merged.before.is_some_and(|before| before < merged.winner) {
+            self.remind_for_absent(&client, fx);
+        }
         let Merged { winner, clean, .. } = merged;
         let ack = RegistryAck { id, client: client.clone(), winner, clean };
         fx.send_committed(peer, Lane::Control, &Frame::RegistryAck(ack));
@@ -355,8 +366,11 @@ impl Registry {
         let is_replaced = |log: &Claim| {
             *log < winner && (is_ended || now.owner.val.clean && now.has_outlived(*log))
         };
+        let is_discarded =
+            |log: &Claim| *log < winner && now.owner.val.clean && now.has_outlived(*log);
+        let discarded = open.iter().copied().filter(is_discarded).collect();
         let replaced = open.into_iter().filter(is_replaced).map(|log| log.node).collect();
-        Ok(Merged { before, winner, clean: now.owner.val.clean, replaced })
+        Ok(Merged { before, winner, clean: now.owner.val.clean, replaced, discarded })
     }
 
     /// Tells the nodes that lost a session, if this merge is how that came to be known here. The node that says so
@@ -368,7 +382,15 @@ impl Registry {
         from: Option<NodeKey>,
         fx: &mut Effects,
     ) {
-        let Merged { before, winner, clean, ref replaced } = *merged;
+        let Merged { before, winner, clean, ref replaced, ref discarded } = *merged;
+        // The winner says so too, but perhaps through a slower server. Without it a leaf may contest the claim.
+        for &fragment in discarded.iter().filter(|log| log.node != winner.node) {
+            if fx.routing.leaves.contains(&fragment.node) {
+                let (client, body) = (client.clone(), Body::Refused(Refusal::Unknown));
+                let frame = HandoverFrame { client, fragment, claim: winner, body };
+                fx.send(fragment.node, Lane::Control, &Frame::Handover(frame.encode()));
+            }
+        }
         let lost = before.filter(|before| winner > *before && !replaced.contains(&before.node));
         let lost = lost.map(|before| (before.node, clean));
         for (node, clean) in lost.into_iter().chain(replaced.iter().map(|node| (*node, true))) {
@@ -397,7 +419,7 @@ impl Registry {
         let entry = self.entry(client).filter(|_| !self.abroad.is_empty());
         let abroad = entry.map_or_else(SmallVec::new, |entry| {
             // However long a border is cut, half is left for sessions that are known to have moved.
-            match entry.fragments.contains_key(&ANYWHERE)
+            match (entry.fragments.contains_key(&ANYWHERE) || self.has_unplaced_segment(&entry))
                 && self.dirty.len() < DIRTY_ENTRIES_MAX / 2
             {
                 true => self.abroad.all(group).flatten().copied().collect(),
@@ -438,7 +460,7 @@ impl Registry {
 
     /// Gives about how many bytes that were.
     pub(super) fn send_put(&self, home: NodeKey, client: &ClientKey, fx: &mut Effects) -> usize {
-        if home == self.own || !fx.established(home, LinkKind::Fast) {
+        if home == self.own || !fx.reaches(home) {
             return 0;
         }
         let (Some(dirty), Some(row)) = (self.dirty.get(client), self.table.get(client)) else {

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use verge_model::{Claim, Millis, NodeKey};
+use verge_model::{Claim, ClientKey, Millis, NodeKey};
 
 use super::entry::RegistryEntry;
 use super::registry::Registry;
@@ -74,6 +74,24 @@ impl Registry {
         self.begun.forget(node);
         self.untold.forget(node);
         self.reminders.0.remove(&node);
+    }
+
+    /// Tells an owner that began its session without asking of the segments of nodes that are out of
+    /// reach. Those do not hear that they have lost the session, and so would never remind it themselves.
+    pub(super) fn remind_for_absent(&self, client: &ClientKey, fx: &mut Effects) {
+        let Some(entry) = self.entry(client) else { return };
+        let claim = entry.owner_claim();
+        for fragment in
+            entry.open_fragments().filter(|it| ![claim.node, self.own].contains(&it.node))
+        {
+            // An idle leaf may have been gone for a while.
+            let is_linked = fx.established(fragment.node, LinkKind::Fast);
+            if !is_linked || fx.routing.leaves.contains(&fragment.node) {
+                let frame =
+                    HandoverFrame { client: client.clone(), fragment, claim, body: Body::Nudge };
+                fx.send(claim.node, Lane::Control, &Frame::Handover(frame.encode()));
+            }
+        }
     }
 
     pub(super) fn remind_all(&mut self, now: Millis, fx: &mut Effects) {

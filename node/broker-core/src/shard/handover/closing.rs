@@ -26,6 +26,8 @@ impl Shard {
             let target = sealed.to.node;
             sealed.state.apply(SealedEvent::FlushAsked);
             self.ask_for_flush(no, target, head);
+        } else if self.fences.is_open(no) {
+            sealed.state.apply(SealedEvent::FenceAwaited);
         } else {
             sealed.state.apply(SealedEvent::Closed);
             sealed.nudged = false;
@@ -46,6 +48,7 @@ impl Shard {
         for filter in filters {
             self.unroute(no, StreamTag::CONTROL, &filter);
         }
+        super::fence::open(self, no);
         // A message may wait there for this segment to come as far.
         self.nudge(no);
         self.arm(no);

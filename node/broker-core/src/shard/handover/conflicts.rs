@@ -100,6 +100,14 @@ impl Shard {
                 .admit(self.config.node < by.node && by.epoch >= session.claim.epoch, now.mono)
         {
             self.claim_beyond(no, by, now);
+        } else if session.conn.is_none()
+            && session.pending.is_none()
+            && session.moving.superseded().is_none()
+            && session.entry.as_ref().is_some_and(|entry| entry.owner_claim() == by)
+        {
+            // It gave way before a restart. No replica says so again, since its entry names the winner.
+            let client = session.client.clone();
+            self.superseded(&client, by, false, now);
         }
     }
 

@@ -8,6 +8,7 @@
 use verge_mesh_proto::RouteHead;
 use verge_model::{Mutation, Now};
 
+use crate::leaves::{Lineage, Served};
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo};
 
@@ -19,6 +20,10 @@ impl Shard {
     pub(in crate::shard) fn note_arrival(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
         self.shared.arrivals.note(no, session.is_durable(), &mut self.turn.batch);
+        if self.shared.leaves.are_used() {
+            let name = Served { name: session.client.shard_hash(), epoch: session.claim.epoch };
+            self.shared.leaves.names.note(no, name, Lineage::Travelled);
+        }
         let logs = &session.moving.segments;
         let abroad = logs.keys().find(|log| self.shared.places.is_abroad(log.node));
         let stay_open = logs.values().all(|log| log.import.routed_again().is_none());
@@ -40,7 +45,9 @@ impl Shard {
 
     /// Whether the older segments of a session must not close yet. Of an open trail a next owner hears from them.
     pub(super) fn keeps_logs_open(&self, no: SessionNo) -> bool {
-        self.barriers.is_open(no) || self.shared.arrivals.crossed_at(no).is_some()
+        self.barriers.is_open(no)
+            || self.fences.is_open(no)
+            || self.shared.arrivals.crossed_at(no).is_some()
     }
 
     /// Tells them what was withheld for that.

@@ -330,6 +330,8 @@ enum Inflow {
     Open,
     /// Its routes are withdrawn, and nothing arrives after this time.
     Closing(Millis),
+    /// That time has passed, and the leaf's servers have yet to route its messages.
+    Fenced,
     Closed,
 }
 
@@ -349,6 +351,11 @@ pub(super) enum SealedEvent {
     RoutesWithdrawn {
         closes_at: Millis,
     },
+    /// It is due to close, but its [fence](super::fence) is open.
+    FenceAwaited,
+    FencePassed {
+        closes_at: Millis,
+    },
     Closed,
 }
 
@@ -363,11 +370,16 @@ impl SealedState {
                 self.rerouting = Rerouting::Routed(head)
             }
             (FlushAsked, Some(head), _) => self.rerouting = Rerouting::Flushing(head),
-            (RoutesWithdrawn { closes_at }, _, Inflow::Open) => {
+            (FenceAwaited, _, Inflow::Closing(_)) => self.inflow = Inflow::Fenced,
+            (RoutesWithdrawn { closes_at }, _, Inflow::Open)
+            | (FencePassed { closes_at }, _, Inflow::Fenced) => {
                 self.inflow = Inflow::Closing(closes_at)
             }
             (Closed, ..) => self.inflow = Inflow::Closed,
-            (Routed(_) | FlushAsked | RoutesWithdrawn { .. }, ..) => {}
+            (
+                Routed(_) | FlushAsked | RoutesWithdrawn { .. } | FenceAwaited | FencePassed { .. },
+                ..,
+            ) => {}
         }
     }
 
@@ -395,7 +407,7 @@ impl SealedState {
         match (self.inflow, self.rerouting) {
             (Inflow::Closing(at), _) => Some(at),
             (Inflow::Open, Rerouting::Routed(_)) => Some(linger_until),
-            (Inflow::Open | Inflow::Closed, _) => None,
+            (Inflow::Open | Inflow::Fenced | Inflow::Closed, _) => None,
         }
     }
 }

@@ -5,7 +5,7 @@
 //! the design.
 //!
 //! Owns the `Shard` fields `sealed`, `flushing`, `importing`, `settling`, `pull_window`, `peer_events`,
-//! `barriers`, `peers`, `offers`, `drain`, `steering` and `journal`. Called by `dispatch` with other
+//! `barriers`, `fences`, `peers`, `offers`, `drain`, `steering` and `journal`. Called by `dispatch` with other
 //! nodes' frames, timers and commits; by `session`, `registry`, `offline` and `replication` to
 //! start or answer a claim; by `publish`, `delivery` and `connection` to keep message order; by
 //! `admin` for its views; and by `Shard::end_turn` to steer clients.
@@ -45,6 +45,7 @@
 //! | `hold_back` | delays new messages until older segments arrive |
 //! | `publish_barrier` | delays a moved client's publications behind its earlier ones |
 //! | `cross_region` | prevents duplicates after a move between regions |
+//! | `fence` | keeps segments open until a leaf's messages are routed |
 //! | `peer_events` | applies link and membership changes to moving sessions |
 //! | `abandon` | gives up segments on decommissioned nodes |
 //! | `offer` | moves a session ahead of its client |
@@ -62,6 +63,7 @@ pub(super) mod doubt;
 mod doubt_wait;
 pub(super) mod drain;
 mod facade;
+pub(super) mod fence;
 mod header;
 mod held_packets;
 pub mod history;

@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
+use verge_mesh_proto::wire::Beginning;
 use verge_model::{NodeKey, Now};
 
+use crate::mail::{ShardAction, ToHub};
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
 
@@ -60,6 +62,9 @@ impl Shard {
         let to_remind = self.logs_waiting_for(peer).into();
         self.begin_walk(peer, News::Linked { asked: 0 }, to_remind, now);
         self.ask_all_again(now);
+        if self.shared.leaves.is_leaf() && self.shared.peers().contains(&peer) {
+            tell_beginnings(self, peer);
+        }
     }
 
     /// A node is forgotten: sessions that pull segments from it go on without.
@@ -101,4 +106,16 @@ impl Shard {
         }
         self.peer_events.0.insert(node, walk);
     }
+}
+
+/// A server knows of sessions without a registry entry only in memory, and may have no other replica.
+fn tell_beginnings(shard: &mut Shard, server: NodeKey) {
+    let (node, all) = (shard.config.node, shard.sessions.values());
+    let unlisted = all.filter(|session| session.entry.is_none() && session.conn.is_some());
+    let mut sessions = Vec::from_iter(unlisted.map(|session| {
+        let (hash, SessionNo(session)) = (session.client.stable_hash(), session.no);
+        Beginning { hash, node, session }
+    }));
+    sessions.sort_unstable_by_key(|beginning| beginning.hash);
+    shard.turn.outputs.push_back(ShardAction::Hub(ToHub::Beginnings { server, sessions }));
 }

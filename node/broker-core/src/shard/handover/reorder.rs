@@ -422,6 +422,11 @@ impl Shard {
             let mut logs = logs.iter().filter(|(_, segment)| segment.takes_more());
             let all_here = logs.clone().all(|(log, _)| log.node == config.node);
             logs.any(|(log, segment)| {
+                if shared.leaves.is_leaf() && log.node != config.node {
+                    // A leaf has no other node's routes.
+                    return scope == Scope::Mesh
+                        || scope == Scope::Region && !shared.places.is_abroad(log.node);
+                }
                 if shared.places.is_abroad(log.node) {
                     // What a node of another region wants is not known here; it wants what the session does
                     // for as long as its segment is open.

@@ -124,9 +124,10 @@ impl Shard {
         is_refused || now.mono < due
     }
 
-    /// Whether a node is linked, was, or is a member.
+    /// Whether a node is linked, was, or is a member. A leaf cannot tell.
     fn is_peer(&self, node: NodeKey) -> bool {
-        self.peers.contains(&node)
+        self.shared.leaves.is_leaf()
+            || self.peers.contains(&node)
             || self.shared.silences.since(node).is_some()
             || self.shared.peers().contains(&node)
     }

@@ -196,6 +196,7 @@ impl Shard {
         self.tenants.remove(no);
         self.importing.remove(&no);
         self.sealed.insert((client, own), no);
+        self.shared.leaves.names.seal(no, own.epoch);
         self.tidy_journal(now);
         self.shared.counters.handover_given(1);
         self.await_vouching(no);

@@ -393,6 +393,7 @@ impl Shard {
         self.settling.insert(token, no);
         let mail = HubMail::RouteHead { shard: self.config.index, token };
         self.turn.outputs.push_back(Output::Hub(mail));
+        super::fence::open(self, no);
     }
 
     /// This node's routes are so far, with those of a session that asked among them.

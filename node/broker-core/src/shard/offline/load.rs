@@ -505,6 +505,7 @@ impl Shard {
                 session.ownership =
                     Ownership::Sealed(Box::new(if gathered { sealed.recovered() } else { sealed }));
                 session.moving.remind_at(now.mono);
+                self.shared.leaves.names.seal(no, record.claim.epoch);
                 self.sealed.insert((record.client, record.claim), no);
             }
         }

@@ -21,6 +21,7 @@ use verge_storage::key::{SubscriptionKey, TimerKey};
 use verge_storage::record::SubscriptionRecord;
 use verge_storage::{Family, KeyRange, Store, StoreError, StoreRows};
 
+use crate::leaves::{Lineage, Served};
 use crate::record::{message_from_record, planned_as, subscription_from_record};
 use crate::retained::RetainedValue;
 use crate::router::Subscriber;
@@ -159,7 +160,8 @@ pub fn routes<S: Store + ?Sized>(
     for row in store.rows::<SubscriptionKey>(range) {
         let Some((key, record)) = readable(row, &mut bad)? else { continue };
         let session = SessionNo(key.session_no);
-        let Some((filter, subscriber)) = route_of(store, shards, key, record, &mut bad)? else {
+        let Some((filter, subscriber)) = route_of(store, shared, shards, key, record, &mut bad)?
+        else {
             continue;
         };
         if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX) {
@@ -177,6 +179,7 @@ pub fn routes<S: Store + ?Sized>(
 
 fn route_of<S: Store + ?Sized>(
     store: &S,
+    shared: &NodeShared,
     shards: u16,
     key: SubscriptionKey,
     record: SubscriptionRecord,
@@ -197,6 +200,13 @@ fn route_of<S: Store + ?Sized>(
             (header.client.shard_hash(), client)
         }
     };
+    if shared.leaves.are_used() {
+        shared.leaves.names.note(
+            SessionNo(key.session_no),
+            Served { name: client_hash, epoch: 0 },
+            Lineage::Travelled,
+        );
+    }
     let subscriber = Subscriber {
         shard: ShardIndex::of_hash(client_hash, shards),
         session: SessionNo(key.session_no),

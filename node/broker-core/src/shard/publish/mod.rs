@@ -402,6 +402,7 @@ impl Shard {
         let scope = topic.rules.scope;
         let asked = publish.retain || topic.matches.positioned || matches!(scope, Scope::Radius(_));
         let asked = asked
+            || self.shared.leaves.is_leaf()
             || self.planner.keeps(topic, publish.qos)
             || self.planner.defers(topic, publish.qos);
         let position = if asked { self.positions.beside(id, publish) } else { None };

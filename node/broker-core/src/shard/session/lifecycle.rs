@@ -168,6 +168,10 @@ impl Shard {
         }
         let Some(mut session) = self.sessions.remove(&no) else { return };
         self.shared.arrivals.forget(no, &mut self.turn.batch);
+        if self.shared.leaves.are_used() {
+            self.shared.leaves.names.forget(no);
+            self.fences.forget(no);
+        }
         self.late.remove(&no);
         self.note_drained(no, now);
         for filter in session.subscriptions.keys() {

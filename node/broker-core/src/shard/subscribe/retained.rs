@@ -26,6 +26,7 @@ use verge_warnings::replay::{Occasion, Search};
 
 use super::nearby;
 use crate::debts::{delete_delivery, put_delivery};
+use crate::mail::{ShardAction, ToHub};
 use crate::retained::{Page, RetainedValue};
 use crate::router::narrow::Narrow;
 use crate::router::parts::FilterParts;
@@ -161,6 +162,12 @@ impl Shard {
         subscriptions: Vec<(TopicFilter, Subscription)>,
         now: Now,
     ) -> usize {
+        if self.shared.leaves.is_leaf() {
+            let filters = subscriptions.iter().map(|(filter, _)| filter.clone()).collect();
+            self.turn
+                .outputs
+                .push_back(ShardAction::Hub(ToHub::Subscribed { session: no, filters }));
+        }
         let mut records =
             vec![
                 Vec::new();

@@ -21,6 +21,7 @@ use verge_storage::Promise;
 
 use super::api::Via;
 use super::session::merged;
+use crate::leaves::{Lineage, Served};
 use crate::ledger::{DropReason, Settled};
 use crate::record::{planned_as, subscription_from_entry, subscription_to_record};
 use crate::router::Subscriber;
@@ -273,6 +274,12 @@ impl Shard {
         subscription: Subscription,
     ) -> Option<Subscriber> {
         let session = self.sessions.get(&no)?;
+        if self.shared.leaves.are_used() {
+            let has_come = session.moving.claims().len() > 0;
+            let lineage = if has_come { Lineage::Travelled } else { Lineage::BeganHere };
+            let name = Served { name: session.client.shard_hash(), epoch: session.claim.epoch };
+            self.shared.leaves.names.note(no, name, lineage);
+        }
         let client = planned_as(&session.client, filter, &subscription).map(Box::new);
         Some(Subscriber {
             shard: self.config.index,

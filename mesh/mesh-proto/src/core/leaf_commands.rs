@@ -1,0 +1,148 @@
+//! What the hub of a [leaf](crate::leaves) or its server tells and asks the core.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use verge_model::{Incarnation, Millis, NodeKey, Now, Role};
+
+use super::MeshCore;
+use super::leaves::Leaves;
+use crate::config::NodeInfo;
+use crate::leaves::ContactEvent;
+use crate::limits::BEGUN_FRAME;
+use crate::output::Lane;
+use crate::wire::{Beginning, Features, Frame, LinkFrame, RouteHead};
+
+impl MeshCore {
+    /// Makes this node a leaf if it is a unit, and otherwise a server of leaves. Call it before the first
+    /// link is up, and at every node of the mesh.
+    #[doc(hidden)]
+    pub fn use_leaves(&mut self, now: Now) {
+        self.features = self.features.with(Features::LEAVES);
+        self.leaves = Some(Box::new(Leaves::new(self.own.incarnation, now)));
+        if self.own.role == Role::Rsu {
+            self.membership.become_leaf();
+            self.registry.know_few_nodes();
+            self.refresh_homes();
+        }
+        for node in Vec::from_iter(self.membership.infos().map(NodeInfo::key)) {
+            self.review_reach(node);
+        }
+        self.settle();
+    }
+
+    /// Whether a node is a leaf. It may be this one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_leaf(&self, node: NodeKey) -> bool {
+        self.membership.is_leaf(node)
+    }
+
+    /// Whether this node keeps links to a member.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keeps_link_to(&self, node: NodeKey) -> bool {
+        self.membership.keeps_link_to(node)
+    }
+
+    /// Whether servers carry frames to a node to which this one keeps no link.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_routed_to(&self, node: NodeKey) -> bool {
+        self.fx.routing.reaches(node)
+    }
+
+    /// The nodes that a leaf deals with at present, besides its members.
+    #[doc(hidden)]
+    pub fn guests(&self) -> impl Iterator<Item = &NodeInfo> {
+        self.leaves.iter().flat_map(|leaves| leaves.contacts.guests())
+    }
+
+    /// The next change in how a node without a link is reached.
+    #[doc(hidden)]
+    pub fn poll_contact(&mut self) -> Option<ContactEvent> {
+        self.leaves.as_mut()?.contacts.poll_event()
+    }
+
+    /// This server has its region's routes, and takes messages from leaves.
+    #[doc(hidden)]
+    pub fn open_to_leaves(&mut self) {
+        self.leaves.iter_mut().for_each(|leaves| leaves.routes.open());
+        self.settle();
+    }
+
+    /// Tells a leaf that other nodes want a filter, or want it no more.
+    #[doc(hidden)]
+    pub fn set_leaf_route(&mut self, leaf: NodeKey, filter: Arc<str>, is_wanted: bool) {
+        if let Some(leaves) = &mut self.leaves {
+            leaves.routes.set(leaf, filter, is_wanted);
+            self.settle();
+        }
+    }
+
+    /// Asks when this leaf's servers have its routes, and have routed all that it has accepted so far.
+    /// That is so when [`Self::fences_passed`] reaches the result.
+    #[doc(hidden)]
+    pub fn ask_fence(&mut self) -> u64 {
+        let round = self.leaves.as_mut().map_or(0, |leaves| leaves.fences.ask());
+        self.settle();
+        round
+    }
+
+    /// See [`Self::ask_fence`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fences_passed(&self) -> u64 {
+        self.leaves.as_ref().map_or(0, |leaves| leaves.fences.passed())
+    }
+
+    /// A reading of a leaf's monotonic clock on this node's, plus the delay of their link.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn time_from(
+        &self,
+        leaf: NodeKey,
+        incarnation: Incarnation,
+        time: Millis,
+    ) -> Option<Millis> {
+        self.replicas.clocks.arrival(leaf, incarnation, time)
+    }
+
+    /// Whether this server has a leaf's routes up to a head.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_routes_of(&self, leaf: NodeKey, head: RouteHead) -> bool {
+        self.replicas
+            .head(leaf)
+            .is_some_and(|known| known.incarnation == head.incarnation && known >= head)
+    }
+
+    /// The server that carries this leaf's frames.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn uplink(&self) -> Option<NodeKey> {
+        self.fx.routing.uplink
+    }
+
+    /// Tells a server of this leaf's sessions that have no registry entry.
+    #[doc(hidden)]
+    pub fn tell_beginnings(&mut self, server: NodeKey, sessions: &[Beginning]) {
+        for part in sessions.chunks(BEGUN_FRAME) {
+            self.fx.send(server, Lane::Control, &Frame::Beginnings(part.to_vec()));
+        }
+    }
+
+    /// Sends a frame between the hubs of a leaf and its server, in order with routes. It arrives, or the
+    /// fast link ends.
+    #[doc(hidden)]
+    pub fn send_leaf_frame(&mut self, to: NodeKey, body: &[u8]) {
+        self.fx.send_encoded(to, Lane::Control, LinkFrame::Leaf(body).encode());
+    }
+
+    /// Such a frame, if the last one handled was one.
+    #[doc(hidden)]
+    #[inline]
+    pub fn poll_leaf_frame(&mut self) -> Option<(NodeKey, Bytes)> {
+        self.leaves.as_mut()?.received.take()
+    }
+}

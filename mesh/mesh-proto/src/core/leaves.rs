@@ -1,0 +1,341 @@
+//! Keeps track of how [leaves](crate::leaves) and their servers reach each other.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use verge_model::{Incarnation, Millis, NodeKey, Now, Role};
+
+use super::MeshCore;
+use crate::config::NodeInfo;
+use crate::leaves::{ContactEvent, Contacts, Fences, Hop, LeafRoutes, Report, Watches};
+use crate::limits::ROSTER_LISTINGS_MAX;
+use crate::output::{Lane, LinkKind, Output};
+use crate::regions::region_key;
+use crate::wire::{Features, LinkFrame, Listing, Reach};
+
+/// What a node keeps in a mesh with leaves.
+#[derive(Debug)]
+pub(super) struct Leaves {
+    pub(super) contacts: Contacts,
+    pub(super) watches: Watches,
+    pub(super) routes: LeafRoutes,
+    /// The state of this node's own fast link to each node that has had one.
+    links: BTreeMap<NodeKey, Report>,
+    /// At a server, how each node is reached, as its watchers were told.
+    reaches: BTreeMap<NodeKey, Report>,
+    pub(super) fences: Fences,
+    /// The last frame for the hub, and its sender.
+    pub(super) received: Option<(NodeKey, Bytes)>,
+    started: Millis,
+    /// The time of the latest input that had one.
+    pub(super) now: Now,
+}
+
+impl Leaves {
+    pub(super) fn new(incarnation: Incarnation, now: Now) -> Self {
+        Self {
+            contacts: Contacts::default(),
+            watches: Watches::default(),
+            routes: LeafRoutes::new(incarnation),
+            links: BTreeMap::new(),
+            reaches: BTreeMap::new(),
+            fences: Fences::default(),
+            received: None,
+            started: now.mono,
+            now,
+        }
+    }
+
+    fn link(&self, node: NodeKey) -> Report {
+        self.links.get(&node).copied().unwrap_or(Report::new(Reach::Unlinked, 0, self.started))
+    }
+
+    /// The server through which a node is reached best, unless that is this node's own link.
+    pub(super) fn best_way(&self, node: NodeKey) -> (Option<NodeKey>, Report) {
+        let own = self.link(node);
+        let Some((server, report)) = self.contacts.best(node) else { return (None, own) };
+        let through = worse(self.link(server), report);
+        match own.reach == Reach::Unlinked || through.reach > own.reach {
+            true => (Some(server), through),
+            false => (None, own),
+        }
+    }
+}
+
+/// The state of a way of two parts.
+fn worse(one: Report, other: Report) -> Report {
+    std::cmp::min_by_key(one, other, |report| (report.reach, report.since))
+}
+
+impl MeshCore {
+    pub(super) fn note_time(&mut self, now: Now) {
+        if let Some(leaves) = &mut self.leaves {
+            leaves.now = now;
+        }
+    }
+
+    pub(super) fn is_own_leaf(&self) -> bool {
+        self.membership.is_leaf(self.own.key())
+    }
+
+    pub(super) fn serves_leaves(&self) -> bool {
+        self.leaves.is_some() && self.own.role == Role::Regional
+    }
+
+    /// Whether a peer whose handshake has these features is a leaf.
+    pub(super) fn greets_as_leaf(&self, info: &NodeInfo) -> bool {
+        let features = self.peer_features.get(&info.key()).copied().unwrap_or_default();
+        self.leaves.is_some() && info.role == Role::Rsu && features.has(Features::LEAVES)
+    }
+
+    /// A fast link is established: the peer gets its roster.
+    pub(super) fn leaf_link_up(&mut self, peer: NodeKey) {
+        let is_leaf = self.membership.is_leaf(peer);
+        let Some(leaves) = &mut self.leaves else { return };
+        if is_leaf {
+            leaves.watches.link_up(peer);
+            self.fx.routing.leaves.insert(peer);
+        }
+        if self.serves_leaves() {
+            let all = self.membership.infos().map(NodeInfo::key);
+            let listed = all.filter(|node| self.is_listed_to(*node, peer));
+            let listings = Vec::from_iter(listed.map(|node| self.own_listing(node)));
+            for part in listings.chunks(ROSTER_LISTINGS_MAX) {
+                self.send_roster(peer, part.to_vec());
+            }
+        }
+        self.note_link_state(peer, Reach::Linked);
+    }
+
+    pub(super) fn leaf_link_down(&mut self, peer: NodeKey) {
+        let Some(leaves) = &mut self.leaves else { return };
+        leaves.watches.link_down(peer);
+        leaves.routes.link_down(peer);
+        self.fx.routing.leaves.remove(&peer);
+        // A leaf makes no reports, and thousands of them may go at once.
+        let is_leaf = self.membership.is_leaf(peer);
+        let reported = if is_leaf { Vec::new() } else { leaves.contacts.withdraw_reports(peer) };
+        self.note_link_state(peer, Reach::Unlinked);
+        reported.into_iter().for_each(|node| self.review_reach(node));
+    }
+
+    /// This node's own fast link to a peer has changed.
+    pub(super) fn note_link_state(&mut self, peer: NodeKey, reach: Reach) {
+        let Some(leaves) = &mut self.leaves else { return };
+        let before = leaves.link(peer);
+        if before.reach == reach {
+            return;
+        }
+        leaves.links.insert(peer, before.then(Report::new(reach, 0, leaves.now.mono)));
+        let is_server = !self.membership.is_leaf(peer);
+        // That a server is silent for a moment is news only to the leaves that watch it.
+        if self.serves_leaves() && (!is_server || before.reach.min(reach) == Reach::Unlinked) {
+            let listing = self.own_listing(peer);
+            let linked = self.fx.peers(LinkKind::Fast);
+            for to in Vec::from_iter(linked.filter(|to| self.is_listed_to(peer, *to))) {
+                self.send_roster(to, vec![listing.clone()]);
+            }
+        }
+        self.choose_uplink();
+        self.review_reach(peer);
+        let behind = self.leaves.iter().filter(|_| is_server).flat_map(|it| it.contacts.nodes());
+        Vec::from_iter(behind).into_iter().for_each(|node| self.review_reach(node));
+    }
+
+    /// Takes what a server says of other nodes.
+    pub(super) fn take_roster(&mut self, server: NodeKey, listings: Vec<Listing>, now: Now) {
+        let is_server = self.greeted.get(&server).is_some_and(|info| info.role == Role::Regional);
+        if self.leaves.is_none() || !is_server || !self.accepts_relay(server) {
+            return;
+        }
+        for listing in listings.into_iter().take(ROSTER_LISTINGS_MAX) {
+            let Listing { node, reach, silent_ms, .. } = listing;
+            if node == self.own.key()
+                || listing.info.as_ref().is_some_and(|info| info.key() != node)
+            {
+                continue;
+            }
+            let is_server = listing.info.as_ref().is_some_and(|info| info.role != Role::Rsu);
+            let is_guest = self.is_own_leaf() && !is_server && !self.membership.is_listed(node);
+            match is_guest {
+                true => self.take_guest(listing, now.mono),
+                false => self.membership.take_listed(&listing, now.mono, &mut self.fx),
+            }
+            let is_known = is_guest || self.membership.is_listed(node);
+            if let Some(leaves) = self.leaves.as_mut().filter(|_| is_known) {
+                leaves.contacts.note_report(node, server, Report::new(reach, silent_ms, now.mono));
+                self.place_contact(node);
+                self.review_reach(node);
+            }
+        }
+        self.refresh_homes();
+    }
+
+    pub(super) fn take_leaf_frame(&mut self, peer: NodeKey, body: Bytes) {
+        let is_pair = self.is_own_leaf() != self.is_leaf(peer)
+            && self.greeted.get(&peer).is_some_and(|info| self.shares_sessions_with(info));
+        match self.leaves.as_mut().filter(|_| is_pair) {
+            Some(leaves) => leaves.received = Some((peer, body)),
+            None => self.counters.frames_stray += 1,
+        }
+    }
+
+    /// Tells the leaves that deal with a node that it was decommissioned.
+    pub(super) fn tell_watchers_of_departure(&mut self, node: NodeKey) {
+        let watchers = self.leaves.as_ref().map(|leaves| leaves.watches.watchers(node));
+        for leaf in watchers.into_iter().flatten() {
+            self.send_roster(leaf, vec![self.own_listing(node)]);
+        }
+    }
+
+    /// Forgets the guests and watches that are outdated.
+    pub(super) fn expire_contacts(&mut self, now: Millis) {
+        let Some(leaves) = &mut self.leaves else { return };
+        leaves.watches.expire(now);
+        leaves.routes.truncate();
+        leaves.contacts.outdated_guests(now).into_iter().for_each(|node| self.drop_contact(node));
+    }
+
+    pub(super) fn drop_contact(&mut self, node: NodeKey) {
+        let Some(leaves) = &mut self.leaves else { return };
+        leaves.contacts.forget(node);
+        leaves.routes.forget(node);
+        leaves.links.remove(&node);
+        leaves.reaches.remove(&node);
+        self.fx.routing.forget(node);
+        self.registry.peer_down(node, &mut self.fx);
+        self.registry.forget_abroad(node);
+        self.wall_clocks.forget(node);
+    }
+
+    /// Tells a leaf of a node, unless it was told lately.
+    pub(super) fn introduce(&mut self, leaf: NodeKey, node: NodeKey) {
+        let Some(leaves) = self.leaves.as_mut().filter(|_| node != leaf && node != self.own.key())
+        else {
+            return;
+        };
+        if leaves.watches.renew(leaf, node, leaves.now.mono) {
+            let report = leaves.reaches.get(&node).copied().unwrap_or(leaves.link(node));
+            self.send_roster(leaf, vec![self.listing(node, report)]);
+        }
+    }
+
+    /// What this node knows of a member or guest.
+    pub(super) fn contact_info(&self, node: NodeKey) -> Option<&NodeInfo> {
+        self.membership.info(node).or_else(|| self.leaves.as_ref()?.contacts.guest(node))
+    }
+
+    fn take_guest(&mut self, listing: Listing, now: Millis) {
+        if listing.has_departed {
+            self.flushes.forget(listing.node);
+            self.fx.push(Output::Forgotten { node: listing.node, messages: 0 });
+        }
+        let contacts = self.leaves.as_mut().map(|leaves| &mut leaves.contacts);
+        if let Some(oldest) = contacts.and_then(|all| all.note_guest(listing, now)) {
+            self.drop_contact(oldest);
+        }
+    }
+
+    fn place_contact(&mut self, node: NodeKey) {
+        let Some(info) = self.contact_info(node) else { return };
+        let (region, is_home) = (region_key(&info.region), info.role == Role::Regional);
+        match info.region == self.own.region {
+            true => self.registry.place_near(node),
+            false => self.registry.place_abroad(node, region, is_home && self.own.serves_clients()),
+        }
+    }
+
+    /// Whether a server reports its link to `node` to `peer`: servers to its leaves, and its leaves to servers.
+    fn is_listed_to(&self, node: NodeKey, peer: NodeKey) -> bool {
+        let (Some(of), Some(to)) = (self.membership.info(node), self.membership.info(peer)) else {
+            return false;
+        };
+        match self.membership.is_leaf(peer) {
+            true => of.role != Role::Rsu,
+            false => {
+                to.serves_clients() && self.membership.is_leaf(node) && of.region == self.own.region
+            }
+        }
+    }
+
+    fn own_listing(&self, node: NodeKey) -> Listing {
+        let unknown = Report::new(Reach::Unlinked, 0, Millis(0));
+        self.listing(node, self.leaves.as_ref().map_or(unknown, |leaves| leaves.link(node)))
+    }
+
+    fn listing(&self, node: NodeKey, report: Report) -> Listing {
+        let now = self.leaves.as_ref().map_or(Millis(0), |leaves| leaves.now.mono);
+        Listing {
+            node,
+            info: self.membership.info(node).cloned(),
+            is_leaf: self.membership.is_leaf(node),
+            has_departed: self.membership.has_departed(node),
+            reach: report.reach,
+            silent_ms: report.silent_ms(now),
+        }
+    }
+
+    fn send_roster(&mut self, to: NodeKey, listings: Vec<Listing>) {
+        self.fx.send_encoded(to, Lane::Control, <LinkFrame>::Roster(listings).encode());
+    }
+
+    /// A leaf keeps its uplink while no other server is reached better.
+    fn choose_uplink(&mut self) {
+        let Some(leaves) = self.leaves.as_ref().filter(|_| self.is_own_leaf()) else { return };
+        let (before, own) = (self.fx.routing.uplink, self.own.key());
+        let servers = self.membership.candidates().into_iter().map(|candidate| candidate.node);
+        let uplink = servers
+            .filter(|server| leaves.link(*server).reach != Reach::Unlinked)
+            .max_by_key(|server| {
+                let spread = (server.0 ^ own.0).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+                (leaves.link(*server).reach, before == Some(*server), spread)
+            });
+        if uplink != before && before.is_some() {
+            // Frames may be lost with the old one, so every contact goes down first.
+            self.fx.routing.uplink = None;
+            leaves.contacts.nodes().into_iter().for_each(|node| self.review_reach(node));
+        }
+        self.fx.routing.uplink = uplink;
+    }
+
+    /// Works out how a node is reached, and tells all who depend on that.
+    pub(super) fn review_reach(&mut self, node: NodeKey) {
+        let is_leaf = self.is_own_leaf();
+        let Self { leaves: Some(leaves), membership, registry, fx, .. } = self else { return };
+        let now = leaves.now.mono;
+        let (via, best) = leaves.best_way(node);
+        membership.note_presence(node, best.reach != Reach::Unlinked, now, fx);
+        if membership.keeps_link_to(node) || fx.established(node, LinkKind::Fast) {
+            fx.routing.set(node, Hop::LinkOnly);
+            leaves.contacts.note_linked(node);
+        } else {
+            let (via, report) = match (is_leaf, fx.routing.uplink) {
+                (false, _) => (via, best),
+                (true, None) => (None, best.then(Report::new(Reach::Unlinked, 0, now))),
+                (true, Some(uplink)) => {
+                    // Without any report the next frame will bring one.
+                    let any = leaves.contacts.best(node).map(|(_, report)| report);
+                    let report = leaves.contacts.report_of(node, uplink).or(any);
+                    let report = report.unwrap_or(Report::new(Reach::Unlinked, 0, now));
+                    (Some(uplink), worse(leaves.link(uplink), report))
+                }
+            };
+            let via = via.filter(|_| report.reach != Reach::Unlinked);
+            fx.routing.set(node, via.map_or(Hop::Unreached, Hop::Via));
+            match leaves.contacts.tell(node, report, now) {
+                Some(ContactEvent::Reached(_)) => registry.contact_up(node, fx),
+                Some(ContactEvent::Unreached(..)) => registry.peer_down(node, fx),
+                Some(_) | None => {}
+            }
+            registry.note_silent(node, report.reach == Reach::Silent, fx);
+        }
+        let before = leaves.reaches.get(&node).copied();
+        if !is_leaf && before.is_none_or(|before| before.reach != best.reach) {
+            let report = before.map_or(best, |before| before.then(best));
+            leaves.reaches.insert(node, report);
+            for leaf in leaves.watches.watchers(node) {
+                self.send_roster(leaf, vec![self.listing(node, report)]);
+            }
+        }
+    }
+}

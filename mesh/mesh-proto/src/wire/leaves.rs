@@ -1,0 +1,90 @@
+//! Frames between [leaves](crate::leaves) and their servers, and between servers about leaves.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use verge_model::NodeKey;
+
+use super::frame::{
+    BEGUN, HANDOVER, LOOKUP_ASK, LOOKUP_REPLY, REGISTRY_ACK, REGISTRY_PUT, SUPERSEDED, TAKEN_OVER,
+    TRAIL,
+};
+use crate::config::NodeInfo;
+
+/// How well a node is reached. Better is greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Reach {
+    /// No link leads there.
+    Unlinked,
+    /// A link does, but its packets are not acknowledged.
+    Silent,
+    Linked,
+}
+
+/// What a server says of one node in a roster.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Listing {
+    pub(crate) node: NodeKey,
+    /// `None` if the server does not know the node.
+    pub(crate) info: Option<NodeInfo>,
+    pub(crate) is_leaf: bool,
+    /// Whether it was decommissioned.
+    pub(crate) has_departed: bool,
+    pub(crate) reach: Reach,
+    /// For how long the node has not been [`Reach::Linked`].
+    pub(crate) silent_ms: u64,
+}
+
+/// A frame that servers carry between two nodes without a link.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Routed {
+    pub(crate) from: NodeKey,
+    pub(crate) to: NodeKey,
+    /// How many servers have passed it on.
+    pub(crate) hops: u8,
+    /// A reading of the sender's clocks, if the frame holds times.
+    pub(crate) clock: Bytes,
+    pub(crate) frame: Bytes,
+}
+
+impl Routed {
+    /// The frame that an encoded one carries.
+    pub(super) fn frame_in(bytes: &[u8]) -> Option<&[u8]> {
+        let (.., frame) =
+            postcard::from_bytes::<(NodeKey, NodeKey, u8, &[u8], &[u8])>(bytes).ok()?;
+        Some(frame)
+    }
+}
+
+/// Whether an encoded frame may be [`Routed`]: it concerns one session, and needs no state of a link.
+pub(crate) fn may_be_routed(frame: &[u8]) -> bool {
+    matches!(
+        frame.first().copied(),
+        Some(
+            HANDOVER
+                | TRAIL
+                | LOOKUP_ASK
+                | LOOKUP_REPLY
+                | REGISTRY_PUT
+                | REGISTRY_ACK
+                | SUPERSEDED
+                | BEGUN
+                | TAKEN_OVER
+        )
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::{LinkFrame, is_of_a_connect};
+
+    #[test]
+    fn a_full_stream_treats_a_routed_frame_like_the_one_inside() {
+        let routed = |kind| {
+            let (clock, frame) = (Bytes::from_static(b"clock"), Bytes::from(vec![kind]));
+            let routed = Routed { from: NodeKey(1), to: NodeKey(u64::MAX), hops: 1, clock, frame };
+            is_of_a_connect(&<LinkFrame>::Routed(routed).encode())
+        };
+        assert_eq!([LOOKUP_ASK, REGISTRY_PUT].map(routed), [true, false]);
+    }
+}

@@ -1,0 +1,295 @@
+//! The hub's part in a mesh with [leaves](crate::leaves).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use verge_mesh_proto::internal::{BEYOND, ContactEvent};
+use verge_mesh_proto::{LinkKind, MeshCore};
+use verge_model::{Millis, NodeKey, Now};
+use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::{QoS, TopicFilter, TopicName};
+use verge_storage::Batch;
+
+use super::Hub;
+use crate::debts;
+use crate::leaves::fetches::Fetches;
+use crate::leaves::frame::Fetch;
+use crate::leaves::{Advice, Advised, Advisor, LeafFrame, LeafGroups, Onward};
+use crate::mail::{HubAction, ToShard};
+use crate::planner::Plan;
+use crate::shard::api::{Mail, SessionNo, ShardIndex};
+use crate::shared::NodeShared;
+
+#[derive(Debug)]
+pub(super) enum Part {
+    /// The mesh has no leaves.
+    Peer,
+    Leaf(Box<Leaf>),
+    Server(Box<Server>),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Leaf {
+    advised: Advised,
+    pub(super) fetches: Fetches,
+    /// The filters that have lost their last route in this turn.
+    pub(super) unrouted: Vec<String>,
+    /// At most one for each shard and round.
+    fences: VecDeque<Fence>,
+}
+
+#[derive(Debug)]
+struct Fence {
+    round: u64,
+    /// The ticket of the last filter whose retained values must be here too.
+    fetch: u64,
+    shard: ShardIndex,
+    ticket: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Server {
+    groups: LeafGroups,
+    advisor: Advisor,
+    /// Each leaf's request that waits for its routes.
+    pub(super) fetches: BTreeMap<NodeKey, Fetch>,
+    /// This turn's retained topics that each node is told of if it is a leaf.
+    pub(super) changed: BTreeMap<NodeKey, BTreeSet<TopicName>>,
+    /// Whether it has its region's routes, and so takes messages from leaves.
+    is_open: bool,
+}
+
+impl Part {
+    pub(super) fn of(shared: &NodeShared, core: &MeshCore) -> Self {
+        let mut part = match (shared.leaves.are_used(), shared.leaves.is_leaf()) {
+            (false, _) => return Self::Peer,
+            (true, true) => {
+                // Sessions that ended with the process may have left copies.
+                let (fetches, unrouted) = (Fetches::restore(core.own_routes()), vec!["#".into()]);
+                Self::Leaf(Box::new(Leaf { fetches, unrouted, ..Leaf::default() }))
+            }
+            (true, false) => Self::Server(Box::default()),
+        };
+        core.own_routes().for_each(|route| part.note_route(shared.node, route, true));
+        part
+    }
+
+    /// This node has added a route, or removed one.
+    pub(super) fn note_own_route(&mut self, own: NodeKey, route: &str, is_added: bool) {
+        match self {
+            Self::Leaf(leaf) if is_added => leaf.fetches.add_route(route),
+            Self::Leaf(leaf) => {
+                leaf.unrouted.extend(leaf.fetches.remove_route(route).map(Into::into))
+            }
+            Self::Server(_) | Self::Peer => self.note_route(own, route, is_added),
+        }
+    }
+
+    /// See [`Fetches::note_subscribed`].
+    pub(super) fn note_subscribed(&mut self, session: SessionNo, filters: &[TopicFilter]) {
+        if let Self::Leaf(leaf) = self {
+            filters
+                .iter()
+                .for_each(|filter| leaf.fetches.note_subscribed(session, filter.as_str()));
+        }
+    }
+
+    /// See [`Fetches::waiting_for`].
+    pub(super) fn waiting_for(&self, topic: &str) -> Option<BTreeSet<SessionNo>> {
+        let Self::Leaf(leaf) = self else { return None };
+        leaf.fetches.waiting_for(topic)
+    }
+
+    fn note_route(&mut self, node: NodeKey, route: &str, is_added: bool) {
+        if let Self::Server(server) = self {
+            server.groups.note_routes([route]);
+            server.advisor.note_route(node, route, is_added);
+        }
+    }
+
+    pub(super) fn note_routes(&mut self, node: NodeKey, added: &[Arc<str>], removed: &[Arc<str>]) {
+        added.iter().for_each(|route| self.note_route(node, route, true));
+        removed.iter().for_each(|route| self.note_route(node, route, false));
+    }
+
+    /// A node or region has come into reach, or gone out of it.
+    pub(super) fn note_reach(&mut self) {
+        if let Self::Server(server) = self {
+            server.groups.note_reach();
+        }
+    }
+}
+
+/// Takes the sessions that had a message at its leaf out of its plan.
+pub(super) fn drop_served(
+    shared: &NodeShared,
+    onward: &Onward,
+    plan: &mut Plan,
+    batch: &mut Batch,
+) {
+    if onward.served.is_empty() {
+        return;
+    }
+    plan.deliveries.retain(|(_, delivery)| {
+        let has_had = delivery.share.is_none()
+            && shared.leaves.names.has_had(delivery.session, &onward.served);
+        if has_had {
+            debts::delete_delivery(delivery, batch);
+        }
+        !has_had
+    });
+}
+
+impl Hub {
+    /// Tells the shards how a node without a link is reached.
+    pub(super) fn take_contact_event(&mut self, event: ContactEvent, now: Now) {
+        let since = |silence: std::time::Duration| {
+            Millis(
+                now.mono.0.saturating_sub(u64::try_from(silence.as_millis()).unwrap_or(u64::MAX)),
+            )
+        };
+        match event {
+            ContactEvent::Reached(node) => {
+                self.shared.silences.end(node);
+                self.refresh_peers();
+                self.mail_all(|| Mail::PeerUp(node));
+            }
+            ContactEvent::Heard(node) => _ = self.shared.silences.end(node),
+            ContactEvent::Silent(node, silence) => self.shared.silences.begin(node, since(silence)),
+            ContactEvent::Unreached(node, silence) => {
+                self.shared.silences.begin(node, since(silence));
+                self.refresh_peers();
+                self.mail_all(|| Mail::PeerDown(node));
+            }
+            ContactEvent::Dropped(node) => {
+                self.shared.silences.end(node);
+                self.shared.peer_clocks.forget(node);
+                self.refresh_peers();
+                let tell = |to| HubAction::Mail(ShardIndex(to), ToShard::ContactDropped(node));
+                self.outputs.extend((0..self.config.shards).map(tell));
+            }
+        }
+    }
+
+    pub(super) fn ask_fence(&mut self, shard: ShardIndex, ticket: u64) {
+        let Part::Leaf(leaf) = &mut self.part else { return };
+        let round = self.core.ask_fence();
+        leaf.fences.retain(|fence| (fence.round, fence.shard) != (round, shard));
+        leaf.fences.push_back(Fence { round, fetch: leaf.fetches.last_ticket(), shard, ticket });
+    }
+
+    /// Answers a leaf's message, which has been routed to so many recipients.
+    pub(super) fn advise(&mut self, leaf: NodeKey, message: &Message, recipients: usize) {
+        let Part::Server(server) = &mut self.part else { return };
+        if !self.core.is_linked(leaf, LinkKind::Fast) {
+            return;
+        }
+        let (topic, router) = (message.topic.as_str(), &self.shared.router);
+        if message.qos != QoS::AtMostOnce {
+            server.advisor.note_acknowledged(leaf, topic, |group| router.is_awake(group));
+        } else if recipients == 0 && !message.retain {
+            server.advisor.note_unwanted(leaf, topic);
+        }
+    }
+
+    #[inline(never)]
+    pub(super) fn take_leaf_frame(&mut self, peer: NodeKey, body: &[u8], now: Now) {
+        match postcard::from_bytes(body) {
+            Ok(LeafFrame::Advised(advice)) => self.take_advice(peer, &advice, true),
+            Ok(LeafFrame::Withdrawn(advice)) => self.take_advice(peer, &advice, false),
+            Ok(LeafFrame::Fetch(fetch)) => {
+                if let Part::Server(server) = &mut self.part {
+                    server.fetches.insert(peer, fetch);
+                }
+            }
+            Ok(LeafFrame::Fetched(answer)) => self.take_fetched(peer, &answer, now),
+            Ok(LeafFrame::Changed(keys)) => self.take_keys(peer, &keys),
+            Err(_) => self.shared.counters.bad_frame(1),
+        }
+    }
+
+    /// The fast link to a peer has begun or ended.
+    pub(super) fn reset_leaf_link(&mut self, peer: NodeKey) {
+        match &mut self.part {
+            Part::Peer => {}
+            Part::Server(server) => {
+                server.advisor.link_down(peer);
+                server.fetches.remove(&peer);
+            }
+            Part::Leaf(leaf) => {
+                let is_server = self.core.info(peer).is_some_and(|info| info.serves_clients());
+                match is_server
+                    && self.core.keeps_link_to(peer)
+                    && self.core.is_linked(peer, LinkKind::Fast)
+                {
+                    true => leaf.fetches.link_up(peer),
+                    false => leaf.fetches.link_down(peer),
+                }
+                for advice in leaf.advised.given_by(peer) {
+                    self.take_advice(peer, &advice, false);
+                }
+            }
+        }
+    }
+
+    fn take_advice(&mut self, server: NodeKey, advice: &Advice, is_given: bool) {
+        let Part::Leaf(leaf) = &mut self.part else { return };
+        let router = &self.shared.router;
+        match (advice, leaf.advised.set(server, advice, is_given)) {
+            (Advice::Unwanted(filter), holds) => router.set_unwanted(filter, holds),
+            (Advice::Full(route), true) => router.set_region(BEYOND, &[&**route], &[]),
+            (Advice::Full(route), false) => router.set_region(BEYOND, &[], &[&**route]),
+        }
+    }
+
+    /// Backfills what this server has routed for its leaves.
+    pub(super) fn backfill_for_leaves(&mut self, now: Now) {
+        while self.planner.recent.is_some() {
+            self.planner.make_up(now, &mut self.batch);
+            if !self.planner.recent.as_ref().is_some_and(|recent| recent.owes()) {
+                break;
+            }
+        }
+    }
+
+    /// Ends the turn of a leaf or a server.
+    #[inline(never)]
+    pub(super) fn end_leaf_turn(&mut self, now: Now) {
+        self.evict_unrouted(now);
+        self.answer_fetches(now);
+        self.send_changes(now);
+        let Self { part, core, shared, outputs, .. } = self;
+        match part {
+            Part::Peer => return,
+            Part::Leaf(leaf) => {
+                for (server, fetch) in
+                    leaf.fetches.poll(&shared.retained, core.uplink(), core.route_head())
+                {
+                    core.send_leaf_frame(server, &LeafFrame::Fetch(fetch).encode());
+                }
+                while let Some(fence) = leaf.fences.pop_front_if(|it| {
+                    it.round <= core.fences_passed() && leaf.fetches.is_done(it.fetch)
+                }) {
+                    outputs.push_back(HubAction::Mail(
+                        fence.shard,
+                        ToShard::FencePassed(fence.ticket),
+                    ));
+                }
+            }
+            Part::Server(server) => {
+                for group in server.groups.changed().filter(|it| shared.router.is_awake(it)) {
+                    server.advisor.note_awake(group);
+                }
+                server.groups.tell(&shared.router, core);
+                for (leaf, frame) in server.advisor.take_frames() {
+                    core.send_leaf_frame(leaf, &frame.encode());
+                }
+                if !server.is_open && !shared.unrouted.lacks_routes() {
+                    server.is_open = true;
+                    core.open_to_leaves();
+                }
+            }
+        }
+        self.drain(now);
+    }
+}

@@ -1,0 +1,122 @@
+//! What follows a [forward record](crate::record::ForwardRecord) to and from the server of a leaf.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use verge_mesh_proto::internal::trailer::{self, Field};
+use verge_model::Millis;
+
+use super::Served;
+use crate::record::{ABROAD, ForwardRecord, SERVED_GROUP, SERVED_SESSIONS, UPWARD};
+
+/// A name, and an epoch of variable length.
+const SERVED_BYTES_MAX: usize = 8 + 10;
+
+/// What a leaf says of a message that its server is to route.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Upward {
+    /// When it accepted a retained message, on its monotonic clock.
+    pub(crate) accepted: Option<Millis>,
+    /// The shared subscriptions and work queues that had it there.
+    pub(crate) groups: Vec<Arc<str>>,
+}
+
+/// What goes with every copy of a message.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Onward {
+    /// The [names](super::SessionNames) of the sessions that had it at its leaf, sorted.
+    pub(crate) served: Vec<Served>,
+    /// Whether it was accepted in another region than the receiver's. A leaf cannot look that up.
+    pub(crate) is_from_abroad: bool,
+    /// Only on the way to the server.
+    pub(crate) upward: Option<Upward>,
+}
+
+impl Onward {
+    pub(crate) fn append_to(&self, record: Bytes) -> Bytes {
+        let mut out = Vec::from(record);
+        if let Some(upward) = &self.upward {
+            let accepted =
+                Vec::from_iter(upward.accepted.iter().flat_map(|Millis(at)| at.to_be_bytes()));
+            trailer::put(UPWARD, &accepted, &mut out);
+            // A filter is no longer than a field.
+            upward
+                .groups
+                .iter()
+                .for_each(|group| trailer::put(SERVED_GROUP, group.as_bytes(), &mut out));
+        }
+        for part in self.served.chunks(trailer::VALUE_BYTES_MAX / SERVED_BYTES_MAX) {
+            let value = part.iter().fold(Vec::new(), |value, Served { name, epoch }| {
+                postcard::to_extend(&(name.to_be_bytes(), epoch), value).expect("a vector can grow")
+            });
+            trailer::put(SERVED_SESSIONS, &value, &mut out);
+        }
+        if self.is_from_abroad {
+            trailer::put(ABROAD, &[], &mut out);
+        }
+        out.into()
+    }
+
+    /// What follows an encoded record.
+    pub(crate) fn of(record: &[u8]) -> Self {
+        let mut onward = Self::default();
+        for Field { tag, value } in trailer::fields(ForwardRecord::trailer_of(record)) {
+            match (tag, &mut onward.upward) {
+                (UPWARD, _) => {
+                    let accepted = value.first_chunk().copied().map(u64::from_be_bytes).map(Millis);
+                    onward.upward = Some(Upward { accepted, groups: Vec::new() });
+                }
+                (SERVED_GROUP, Some(upward)) => {
+                    upward.groups.extend(str::from_utf8(value).ok().map(Arc::from));
+                }
+                (SERVED_SESSIONS, _) => {
+                    let mut rest = value;
+                    while let Ok(((name, epoch), after)) = postcard::take_from_bytes(rest) {
+                        onward.served.push(Served { name: u64::from_be_bytes(name), epoch });
+                        rest = after;
+                    }
+                }
+                (ABROAD, _) => onward.is_from_abroad = true,
+                _ => {}
+            }
+        }
+        onward.served.sort_unstable();
+        onward
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_model::{Class, Extent, Hlc, MessageId, NodeKey};
+    use verge_storage::record::MessageRecord;
+
+    use super::*;
+
+    #[test]
+    fn any_number_of_names_follows_a_record_that_decodes_as_before() {
+        let message = MessageRecord {
+            id: MessageId { node: NodeKey(1), incarnation: 2, seq: 3 },
+            publisher: "v".into(),
+            stamp: Hlc(4),
+            expires_at: None,
+            topic: "t".into(),
+            qos: 1,
+            retain: false,
+            class: Class::Bulk,
+            properties: Bytes::new(),
+            payload: Bytes::new(),
+        };
+        let (targets, extent) = (Default::default(), Extent::default());
+        let record = ForwardRecord { targets, message, extent, crosses: true, routes: None };
+        let upward = Upward { accepted: Some(Millis(9)), groups: vec!["$share/g/t".into()] };
+        let onward = Onward {
+            served: (0..20_000).map(|name| Served { name, epoch: !name }).collect(),
+            is_from_abroad: true,
+            upward: Some(upward),
+        };
+        let bytes = onward.append_to(record.encode());
+        assert_eq!(Onward::of(&bytes), onward);
+        assert_eq!(Onward::of(&record.encode()), Onward::default());
+        assert_eq!(ForwardRecord::decode(&bytes).ok(), Some(record));
+    }
+}

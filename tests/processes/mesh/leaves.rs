@@ -1,0 +1,111 @@
+//! Units as leaves of a regional node.
+
+use verge_mqtt_proto::QoS::{AtLeastOnce, AtMostOnce};
+
+use super::custody::{publish, receive, subscriber};
+use crate::client::Client;
+use crate::node::{Node, linked};
+use crate::site::Site;
+use crate::time::{millis, pause, until};
+
+/// A regional node and three units.
+fn region<const N: usize>(site: &Site, settings: [&str; N]) -> [Node; 4] {
+    let start = |name, role, join: &[&Node]| {
+        site.mesh_node(name, role, join).env("VERGE_TEST_LEAVES", "1").with(settings).started()
+    };
+    let r = start("r", "regional", &[]);
+    let [a, b, c] = ["a", "b", "c"].map(|name| start(name, "rsu", &[&r]));
+    [&a, &b, &c].into_iter().for_each(|unit| linked(&[&r, unit]));
+    [r, a, b, c]
+}
+
+fn client(id: &str, at: &Node) -> Client {
+    let mut client = Client::v5(id);
+    client.connect(at.mqtt);
+    client
+}
+
+#[test]
+fn a_handover_ends_while_a_unit_is_off_and_its_backlog_finds_the_session_later() {
+    let site = Site::new();
+    let [mut r, a, b, mut c] = region(&site, ["handover.linger=1s"]);
+    r.terminate();
+    let mut vehicle = client("subscriber", &a);
+    vehicle.subscribe("t", AtLeastOnce);
+    // That unit cannot know of the subscription.
+    publish(&c, 0..5);
+    c.kill();
+    r.start();
+    [&a, &b].into_iter().for_each(|unit| linked(&[&r, unit]));
+    let holders = || Vec::from_iter(r.list("routes").iter().map(|route| route["node"].clone()));
+    until("the route is known", || holders() == ["a"]);
+    vehicle.disconnect();
+    assert!(vehicle.connect(b.mqtt));
+    until("the old segment has closed", || holders() == ["b"]);
+    c.start();
+    receive(&mut vehicle, 0..5);
+    assert!(c.list("routes").is_empty());
+}
+
+#[test]
+fn a_unit_has_retained_values_only_while_it_subscribes_to_them() {
+    let site = Site::new();
+    let [r, a, b, c] = region(&site, []);
+    let kept = |node: &Node| node.metric("verge_retained_messages", "");
+    let mut writer = client("writer", &a);
+    for number in 0..600 {
+        writer.publish_with(&format!("sign/{number}"), &"x".repeat(100), AtLeastOnce, true);
+    }
+    writer.settle();
+    until("the server has them", || kept(&r) == 600);
+    let mut reader = client("reader", &b);
+    reader.subscribe("sign/#", AtLeastOnce);
+    let values = (0..600).map(|_| reader.next()).filter(|it| it.retain).map(|it| it.topic);
+    assert_eq!(std::collections::BTreeSet::from_iter(values).len(), 600);
+    reader.unsubscribe(&["sign/#"]);
+    reader.publish_with("sign/0", "later", AtLeastOnce, true);
+    reader.settle();
+    until("each unit keeps its own", || [&a, &b, &c].map(kept) == [599, 1, 0]);
+}
+
+#[test]
+fn unwanted_qos_0_stays_at_its_unit_until_another_node_subscribes() {
+    let site = Site::new();
+    let [_r, a, b, _c] = region(&site, []);
+    let (mut station, payload) = (client("station", &a), "x".repeat(10_000));
+    station.subscribe("cam/#", AtMostOnce);
+    let mut number = 0;
+    let mut send = || {
+        number += 1;
+        station.publish(&format!("cam/{number}"), &payload, AtMostOnce);
+        station.next();
+    };
+    let sent = || a.metric("verge_mesh_backhaul_bytes_total", "sent");
+    let at_first = sent();
+    until("one has gone up", || {
+        send();
+        sent() > at_first + 10_000
+    });
+    until("ten cost less than one", || {
+        let before = sent();
+        (0..10).for_each(|_| send());
+        pause(millis(200));
+        sent() < before + 10_000
+    });
+    let mut far = client("far", &b);
+    far.subscribe("cam/+", AtMostOnce);
+    until("they go up again", || {
+        send();
+        far.work(millis(20));
+        far.take().is_some()
+    });
+}
+
+#[test]
+fn a_unit_refuses_for_a_full_queue_at_another_unit() {
+    let site = Site::new();
+    let [r, a, b, _c] = region(&site, ["queue.messages_max=5", "queue.policy=reject"]);
+    let mut away = subscriber(&b, &r);
+    away.disconnect();
+    super::custody::is_refused_until_read(&a, &mut away, &b);
+}

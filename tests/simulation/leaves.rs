@@ -1,0 +1,89 @@
+//! Units as leaves: every family's invariants, and what a unit pays for the clients of others.
+
+use verge_model::Role;
+
+use crate::family::{BLACKOUTS, BORDERS, Family, HASTY, OVERLAPS, READERS, SIGNS, STRICT_BORDERS};
+use crate::plan::{Plan, Site};
+use crate::scenario::run;
+use crate::seeds::{holds_unasked, number};
+use crate::topology::Topology;
+use crate::world::{Act, SECOND, World};
+
+/// Seeds of each range in a round. Without `VERGE_SIM_ROUND` it is one.
+const SEEDS: u64 = 50;
+
+fn holds_in(topology: Topology, applies: impl Fn(Family) -> bool) {
+    let round = number("VERGE_SIM_ROUND").map_or(1..2, |round| round * SEEDS..(round + 1) * SEEDS);
+    let ranges = (0..=STRICT_BORDERS).step_by(BORDERS as usize);
+    let seeds = ranges.flat_map(|first| round.clone().map(move |seed| topology.seed(first + seed)));
+    for seed in seeds.filter(|seed| !Family::of(*seed).is_wide() && applies(Family::of(*seed))) {
+        holds_unasked(seed..seed + 1);
+    }
+}
+
+#[test]
+fn every_invariant_holds_while_one_server_of_each_region_stays() {
+    holds_in(Topology::TwoServers, |family| !Family::around(BLACKOUTS).contains(&family));
+}
+
+/// A fault of the only server isolates every unit, which the other families do not provide for.
+#[test]
+fn every_invariant_holds_without_a_spare_server() {
+    holds_in(Topology::Leaves, |family| {
+        family.is_fault_free()
+            || family.is_long_out_of_reach()
+            || Family::around(BLACKOUTS).contains(&family)
+    });
+}
+
+#[test]
+fn seeds_that_found_a_fault_with_leaves() {
+    for seed in [
+        // A session that had given way did not remind the winner after a restart.
+        17_000_000_107,
+        // One server answered with a value that the other knew to be removed.
+        READERS + 108,
+        // A leaf contested a clean start of which one server told before the other.
+        26_000_000_104,
+        // A Will was withdrawn at the servers before it had left its leaf.
+        26_000_000_106,
+        // A routed registry entry was lost.
+        OVERLAPS + 100,
+    ] {
+        let seed = Topology::TwoServers.seed(seed);
+        holds_unasked(seed..seed + 1);
+    }
+}
+
+/// A plan with more units, which have no clients.
+fn with_idle_units(seed: u64, count: usize) -> Plan {
+    let mut plan = Plan::of(Family::of(seed), Topology::Leaves.seed(seed));
+    plan.sites.extend(vec![Site { role: Role::Rsu, ..plan.sites[0] }; count]);
+    plan
+}
+
+/// The frames that the last unit has received, and the rows of its disk.
+fn cost_of_last_unit(world: &World) -> [usize; 2] {
+    assert_eq!(world.oracle.failures, [""; 0]);
+    let process = world.nodes.last().and_then(|node| node.process.as_ref()).expect("it runs");
+    let rows = verge_storage::Family::ALL.map(|family| {
+        let all = verge_storage::KeyRange::prefix(b"");
+        verge_storage::Store::scan(&*process.store, family, &all, 1_000)
+            .expect("memory can be read")
+            .rows
+            .len()
+    });
+    [process.hub.core().counters().frames as usize, rows.iter().sum()]
+}
+
+#[test]
+fn an_idle_unit_pays_the_same_in_a_busy_city_as_in_an_empty_village() {
+    let village = Plan { clients: Vec::new(), acts: Vec::new(), ..with_idle_units(HASTY, 1) };
+    let in_village = cost_of_last_unit(&run(&village));
+    for first in [HASTY, SIGNS, READERS] {
+        let seed = (first..).find(|seed| Family::of(*seed).is_fault_free()).unwrap();
+        let mut city = with_idle_units(seed, 60);
+        city.acts.insert(0, (0, Act::Crash { node: city.nodes, down: 15 * SECOND }));
+        assert_eq!(cost_of_last_unit(&run(&city)), in_village, "{:?}", city.family);
+    }
+}
