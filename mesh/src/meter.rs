@@ -4,11 +4,12 @@ use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use tokio::sync::Notify;
 
 /// Bytes of IP packets since the socket was bound.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -25,11 +26,41 @@ pub(crate) struct MeteredSocket {
     socket: Arc<dyn AsyncUdpSocket>,
     sent: AtomicU64,
     received: AtomicU64,
+    pub(crate) activity: Arc<Activity>,
+}
+
+/// Whether any packet has passed a socket.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    has_packets: AtomicBool,
+    began: Notify,
+}
+
+impl Activity {
+    fn note(&self) {
+        if !self.has_packets.load(Ordering::Relaxed) {
+            self.has_packets.store(true, Ordering::SeqCst);
+            self.began.notify_one();
+        }
+    }
+
+    /// Whether one has passed since the last call.
+    pub(crate) fn take(&self) -> bool {
+        self.has_packets.swap(false, Ordering::SeqCst)
+    }
+
+    /// Waits until one has.
+    pub(crate) async fn wait(&self) {
+        while !self.has_packets.load(Ordering::SeqCst) {
+            self.began.notified().await;
+        }
+    }
 }
 
 impl MeteredSocket {
     pub(crate) fn new(socket: Arc<dyn AsyncUdpSocket>) -> Self {
-        Self { socket, sent: AtomicU64::new(0), received: AtomicU64::new(0) }
+        let (sent, received, activity) = Default::default();
+        Self { socket, sent, received, activity }
     }
 
     pub(crate) fn traffic(&self) -> Traffic {
@@ -46,6 +77,7 @@ impl AsyncUdpSocket for MeteredSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        self.activity.note();
         self.socket.try_send(transmit)?;
         let len = transmit.contents.len();
         let bytes = billed(transmit.destination, len, transmit.segment_size.unwrap_or(len));
@@ -62,6 +94,7 @@ impl AsyncUdpSocket for MeteredSocket {
         let count = ready!(self.socket.poll_recv(cx, buffers, meta))?;
         let bytes = meta.iter().take(count).map(|it| billed(it.addr, it.len, it.stride)).sum();
         self.received.fetch_add(bytes, Ordering::Relaxed);
+        self.activity.note();
         Poll::Ready(Ok(count))
     }
 

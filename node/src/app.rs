@@ -3,6 +3,7 @@
 mod clients;
 mod extensions;
 mod going;
+mod leaves;
 mod restored;
 mod running;
 mod security;
@@ -225,10 +226,8 @@ impl Node {
             .with_store(Arc::clone(&store) as Arc<dyn Store>)
             .with_doubt_max(config.handover.doubt_max.0.0)
             .with_copies(config.session.copying());
-        let has_leaves = config.mesh.is_on() && verge_service::mesh::leaves::are_used();
-        if has_leaves {
-            shared.use_leaves(config.node.role);
-        }
+        let hub = HubMailbox::default();
+        let personal = leaves::prepare(&config, &shared, (&access, &hub), &*store)?;
         shared.failed_logins.set_delay_max(config.auth.failure_delay_max.0.0);
         shared.places.set_node_range(config.v2x.node_range_m);
         stored_settings.iter().for_each(|it| shared.apply_queue_setting(it));
@@ -288,7 +287,7 @@ impl Node {
         threads.writer = Some(writing);
         let mailboxes = Mailboxes {
             shards: (0..count).map(|_| ShardMailbox::new(settings::shard_mail(&config))).collect(),
-            hub: HubMailbox::default(),
+            hub,
         };
         #[cfg(feature = "signatures")]
         crate::signatures::serve(&config.signatures, trust, &shared, &mailboxes, &alarm)?;
@@ -313,12 +312,13 @@ impl Node {
                         mesh.listeners.iter_mut().for_each(|url| *url = grant.advertised(url));
                     }
                     let mut core = MeshCore::new(mesh, mesh_restored, clock.now(), rand::random());
-                    if has_leaves {
+                    if personal.is_some() {
                         core.use_leaves(clock.now());
                     }
                     core.prove_relayed(issuers.prover(config.mesh.verify_relayed));
                     core.obey(Arc::clone(&shared.grants));
                     core.open_settings(stored_settings, issuers);
+                    personal.into_iter().for_each(|personal| personal.open(&mut core));
                     if shared.realms.has_older_sessions() {
                         core.tell_of_older_sessions();
                     }
@@ -348,10 +348,10 @@ impl Node {
             view: Arc::clone(&view),
             alarm: alarm.clone(),
         };
-        let (thread, links) = crate::mesh::spawn_with_settings(
+        let (thread, links) = crate::mesh::spawn_with_sinks(
             mesh,
             Some(config.mesh.clone()),
-            security.sink(&rules, &functions, (Arc::clone(&fleet), Arc::clone(&files))),
+            security.sinks(&rules, &functions, (Arc::clone(&fleet), Arc::clone(&files))),
         )?;
         let mesh_addr = links.as_ref().map(Links::local_addr);
         threads.mesh = Some(thread);

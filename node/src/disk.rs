@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 
 use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
+use verge_runtime::idle::Pace;
 use verge_runtime::thread::on_this_thread;
 pub use verge_service::disk::LOOK_EVERY;
 use verge_storage_rocksdb::RocksStore;
@@ -24,14 +24,14 @@ pub fn spawn(
     Builder::new().name("disk".into()).spawn(move || {
         let _alarm = alarm;
         on_this_thread(async move {
-            let mut looks = tokio::time::interval(LOOK_EVERY);
-            looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut looks = Pace::new(LOOK_EVERY);
             loop {
                 tokio::select! {
-                    _ = looks.tick() => store.look_after(),
+                    () = looks.tick() => store.look_after(),
                     // An error says that the sender is gone, and with it the node.
                     _ = stop.wait_for(|stop| *stop) => return,
                 }
+                looks.stay_awake_if(store.needs_watching());
             }
         });
     })

@@ -22,6 +22,7 @@ use verge_broker_core::sys_topic::{Loads, SysStatus, sys_topics};
 use verge_mqtt_proto::TopicName;
 use verge_runtime::clock;
 use verge_runtime::clock::rfc3339;
+use verge_runtime::idle::Pace;
 use verge_runtime::thread::on_this_thread;
 
 use self::alarms::Alarms;
@@ -84,17 +85,16 @@ pub fn spawn(
 impl Reporter {
     async fn run(mut self, interval: Duration) {
         let mut publishes = (!interval.is_zero()).then(|| tokio::time::interval(interval));
-        let mut samples = tokio::time::interval(SAMPLE);
-        // They are $SYS topics too.
-        let mut drops = publishes.is_some().then(|| tokio::time::interval(DROPS));
+        let (mut samples, mut drops) = (Pace::new(SAMPLE), Pace::new(DROPS));
         loop {
             let publish = tick(&mut publishes);
-            let drops = tick(&mut drops);
             tokio::select! {
                 _ = publish => self.publish().await,
-                _ = drops => self.tell_drops(),
-                _ = samples.tick() => {
+                // They are $SYS topics too.
+                () = drops.tick(), if !interval.is_zero() => self.tell_drops(),
+                () = samples.tick() => {
                     let metrics = &self.admin.shared.extensions.topic_metrics;
+                    samples.stay_awake_if(metrics.is_active());
                     if metrics.is_active() {
                         metrics.sample(SAMPLE.as_secs_f64());
                     }

@@ -221,6 +221,18 @@ impl Node {
         table.lines().filter_map(held).sum()
     }
 
+    /// How often its threads have gone to sleep.
+    pub(crate) fn wake_ups(&self) -> u64 {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid())).expect("it runs");
+        let of_thread = |thread: fs::DirEntry| {
+            let status = fs::read_to_string(thread.path().join("status")).ok()?;
+            let count =
+                status.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"))?;
+            count.trim().parse::<u64>().ok()
+        };
+        threads.flatten().filter_map(of_thread).sum()
+    }
+
     /// Clock ticks for which it has run.
     pub(crate) fn ticks(&self) -> u64 {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).expect("it runs");

@@ -8,3 +8,4 @@ pub use crate::core::starts::{DiskCopies, Starts};
 
 pub use crate::leaves::ContactEvent;
 pub use crate::regions::BEYOND;
+pub use crate::settings::personal::StoredCopies;

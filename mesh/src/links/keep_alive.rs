@@ -15,6 +15,7 @@
 //! | silent for [`Timing::idle`], with most of that time to answer | declare lost |
 //!
 //! A *quiet* link, that of a leaf, has a fixed period, and the silence of other links says nothing about it.
+//! While all links are quiet and no packet passes, nothing is checked until a probe is due.
 //!
 //! The loss of a link in use is therefore detected as quickly in a large mesh as in a small one.
 //! Time is counted in checks, so a pause of this process does not count as waiting for an answer.
@@ -22,7 +23,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Shared;
 use super::link::Link;
@@ -80,7 +81,10 @@ pub(super) async fn watch(shared: Weak<Shared>, timing: Timing) {
     loop {
         sleep(step).await;
         let Some(shared) = shared.upgrade().filter(|shared| !*shared.stop.borrow()) else { return };
+        let activity = Arc::clone(&shared.socket.activity);
+        let mut rest = if activity.take() { Duration::ZERO } else { timing.keep_alive_max };
         let links = shared.table.lock().live();
+        drop(shared);
         let seen: Vec<(Arc<Link>, Silence)> =
             links.into_iter().map(|link| (Arc::clone(&link), link.silence_after(step))).collect();
         let is_alone = seen.iter().all(|(_, silence)| silence.lasts >= timing.keep_alive);
@@ -90,12 +94,21 @@ pub(super) async fn watch(shared: Weak<Shared>, timing: Timing) {
                 || pair.len() < LinkKind::ALL.len()
                 || pair.iter().any(|(_, silence)| silence.unanswered > step);
             for (link, silence) in pair {
+                rest = rest.min(if is_in_doubt { Duration::ZERO } else { silence.rest(step) });
                 match look.judge(*silence, is_in_doubt) {
                     Verdict::Wait => {}
                     Verdict::Ask => link.ask(),
                     Verdict::Lost => link.close(CloseCode::Silent, NO_ANSWER),
                 }
             }
+        }
+        if !rest.is_zero() {
+            // A link that ends meanwhile must free its connection.
+            let links = Vec::from_iter(seen.into_iter().map(|(link, _)| Arc::downgrade(&link)));
+            let since = Instant::now();
+            let _ = timeout(rest, activity.wait()).await;
+            let rested = since.elapsed().min(rest);
+            links.iter().filter_map(Weak::upgrade).for_each(|link| link.note_rest(rested));
         }
     }
 }
@@ -107,6 +120,17 @@ impl Silence {
         self.unanswered
             .checked_sub(timing.keep_alive / LOOKS)
             .filter(|_| frames.heard == self.frames.heard)
+    }
+
+    /// For how long the link needs no look, unless a packet passes.
+    fn rest(&self, step: Duration) -> Duration {
+        let period = self.quiet.filter(|_| self.unanswered.is_zero());
+        period.unwrap_or_default().saturating_sub(self.lasts + step)
+    }
+
+    /// No packet has passed for so long.
+    pub(super) fn note_rest(&mut self, time: Duration) {
+        self.lasts += time;
     }
 
     /// So much time has passed since the last look, and the connection has counted so far.
@@ -195,6 +219,17 @@ mod tests {
             })
         };
         assert_eq!([first_probe(99), first_probe(5)], [Some(20), Some(7)]);
+    }
+
+    #[test]
+    fn only_a_quiet_link_with_nothing_unanswered_rests_and_is_then_probed_in_time() {
+        let mut quiet = Silence { quiet: Some(20 * SECOND), lasts: SECOND, ..Silence::default() };
+        let others = [Silence { quiet: None, ..quiet }, Silence { unanswered: SECOND, ..quiet }];
+        assert_eq!(others.map(|it| it.rest(SECOND)), [Duration::ZERO; 2]);
+        quiet.note_rest(quiet.rest(SECOND));
+        quiet.pass(SECOND, Frames::default());
+        assert_eq!(quiet.lasts, 20 * SECOND);
+        assert_eq!(Look::at(0, Timing::default()).judge(quiet, false), Verdict::Ask);
     }
 
     #[test]

@@ -156,6 +156,10 @@ impl Link {
         self.silence.lock().quiet = Some(period);
     }
 
+    pub(super) fn note_rest(&self, time: Duration) {
+        self.silence.lock().note_rest(time);
+    }
+
     /// What is known of the other end, so long after this was last asked.
     pub(super) fn silence_after(&self, step: Duration) -> Silence {
         let (frames, mut silence) = (self.frames(), self.silence.lock());

@@ -8,6 +8,9 @@
 //! | `acl/clients/ID`, `acl/users/NAME`, `acl/roles/NAME`, `acl/all` | a list of [rules](crate::data) |
 //! | `ban/KIND/WHO` | [`Ban`] |
 
+#[doc(hidden)]
+pub mod copies;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -56,6 +59,8 @@ struct Inner {
     /// By key without [`ACL_PREFIX`]: the rules, and their JSON.
     acls: BTreeMap<String, (RuleSet, Box<[u8]>)>,
     bans: Bans,
+    /// At a leaf, which has only some users and their rules.
+    copies: Option<copies::Copies>,
 }
 
 /// The key of a ban. `who` is [normalised](BanKind::normalise).

@@ -15,6 +15,7 @@ use verge_model::Principal;
 
 use crate::client::Client;
 use crate::context::NameSource;
+use crate::directory::copies::{self, Leases};
 use crate::directory::{Directory, User};
 use crate::flapping::Flapping;
 use crate::rule::{Action, Permission, Request};
@@ -135,6 +136,7 @@ impl Policy {
     #[must_use]
     pub fn has_remote(&self) -> bool {
         self.sources.iter().any(|source| matches!(source, Source::Remote(_)))
+            || !self.is_open() && self.directory.holds_only_copies()
     }
 
     /// Whether a client has one of these roles, from its login, its built-in user or an ACL file.
@@ -166,6 +168,16 @@ impl Policy {
         request: &Request<'_>,
         answers: Option<&Answers>,
     ) -> Decision<'_> {
+        let need = self.need_of(client.username, client.client_id);
+        let leases =
+            if self.is_open() { Ok(Leases::default()) } else { self.directory.lease(need) };
+        // No entry is evicted while they are held.
+        let Ok(_leases) = leases else {
+            return match answers.and_then(|answers| answers.get(&copies::QUESTION)) {
+                None => Decision::Ask(copies::QUESTION),
+                Some(_) => Decision::Unavailable("builtin"),
+            };
+        };
         let user = self.directory.user_of(client);
         if is_superuser_as(client, user.as_deref()) {
             return decided(Permission::Allow, "superuser", None);

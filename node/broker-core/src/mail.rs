@@ -115,6 +115,8 @@ pub enum ToHub {
         /// Their filters.
         filters: Vec<verge_mqtt_proto::TopicFilter>,
     },
+    /// A client of this leaf waits for these personal settings.
+    WantSettings(Vec<String>),
     /// A question of another thread.
     Inspect(Box<dyn FnOnce(&Hub) + Send>),
 }

@@ -179,6 +179,7 @@ impl Member {
     }
 
     fn take_event(&mut self, event: LinkEvent, now: Now) {
+        verge_runtime::idle::note_input();
         match event {
             LinkEvent::Up { peer, kind, addr, dialled } => {
                 tracing::debug!(%peer, ?kind, %addr, dialled, "link up");

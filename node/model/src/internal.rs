@@ -3,6 +3,7 @@
 pub mod clock_steps;
 pub mod component;
 pub mod hash;
+pub mod personal;
 pub mod writer;
 
 /// The principal of messages that rules publish. No client can authenticate under it.

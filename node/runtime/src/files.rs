@@ -1,5 +1,8 @@
 //! Reads security files and secrets, and notices when a file changes.
 
+#[doc(hidden)]
+pub mod events;
+
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
@@ -9,6 +12,8 @@ use std::time::Duration;
 use encoding_rs::{Encoding, WINDOWS_1252};
 use parking_lot::Mutex;
 use verge_access::RuleSet;
+
+use crate::idle::Pace;
 
 /// How often watched files are looked at. A change counts once two looks agree, so that a file is
 /// not read while it is being written.
@@ -29,6 +34,7 @@ impl FileWatch {
     /// Starts watching. Call it before the file is read, so that no change is missed.
     #[must_use]
     pub fn new(path: &Path) -> Self {
+        events::subscribe(path);
         let stamp = stamp(path);
         Self { path: path.to_owned(), stamps: Mutex::new((stamp, stamp)) }
     }
@@ -43,7 +49,32 @@ impl FileWatch {
     pub fn has_changed(&self) -> bool {
         let (in_use, last) = &mut *self.stamps.lock();
         let now = stamp(&self.path);
+        if now != *last {
+            events::subscribe(&self.path);
+            // The change settles at a later look.
+            crate::idle::note_input();
+        }
         std::mem::replace(last, now) == now && std::mem::replace(in_use, now) != now
+    }
+}
+
+/// Times the looks at watched files.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Looks(Pace);
+
+impl Default for Looks {
+    fn default() -> Self {
+        Self(Pace::new(LOOK_EVERY))
+    }
+}
+
+impl Looks {
+    /// Waits until a file may have changed.
+    pub async fn next(&mut self) {
+        let Self(pace) = self;
+        pace.stay_awake_if(events::are_missed());
+        pace.tick().await;
     }
 }
 

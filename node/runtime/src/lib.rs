@@ -4,6 +4,8 @@ pub mod clock;
 pub mod command;
 pub mod descriptors;
 pub mod files;
+#[doc(hidden)]
+pub mod idle;
 pub mod memory;
 pub mod stall;
 pub mod supervise;

@@ -9,9 +9,10 @@ use verge_access::password::credentials;
 use verge_access::{Client, Login, Template};
 use verge_broker_core::shard::api::{Admission, logged};
 use verge_config::sections::ListenerSection;
-use verge_config::security::OnFailure;
+use verge_config::security::{BackendKind, OnFailure};
 use verge_mqtt_proto::{Connect, ReasonCode};
 
+use super::fetch::FetchError;
 use super::grant::{Grant, Outcome};
 use super::jwt::Fit;
 use super::link::Link;
@@ -193,7 +194,15 @@ impl Access {
                 break;
             }
         }
-        let result = result.unwrap_or_else(|| without_link(attempt));
+        let result = result.unwrap_or_else(|| match without_link(attempt) {
+            // The user may have been added since a server said that there is none.
+            Err((ReasonCode::BadUserNameOrPassword, _))
+                if self.directory.is_cut_off() && state.authenticates_by(BackendKind::Builtin) =>
+            {
+                Err((ReasonCode::ServerUnavailable, FetchError::CutOff.to_string()))
+            }
+            result => result,
+        });
         if let Err((_, cause)) = &result {
             tracing::info!(
                 client_id = logged(&attempt.client_id),

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use verge_access::context::NameSource;
 use verge_access::directory::Directory;
+use verge_access::directory::copies::{Leases, Need};
 use verge_access::hash::PasswordHash;
 use verge_access::password::name::{self, UserName};
 use verge_access::password::{Authn, cache};
@@ -124,6 +125,10 @@ impl Link {
             UserIdType::Username => attempt.username.as_deref().unwrap_or_default(),
             UserIdType::Clientid => &attempt.client_id,
         };
+        let leases = match access.fetch(Need::Password(name)).await {
+            Ok(leases) => leases,
+            Err(cause) => return Outcome::Failed(cause.to_string()),
+        };
         let Some(hash) = access.directory.user(name).and_then(|user| user.password.clone()) else {
             return Outcome::Pass;
         };
@@ -135,7 +140,11 @@ impl Link {
             None => access.hashing.run(move || hash.verify(&password)).await,
         };
         verified.set(key, (is_right == Some(true)).then_some(()));
-        let user = BuiltinUser(Arc::clone(&access.directory), name.to_owned());
+        if is_right == Some(true) {
+            leases.note_use();
+        }
+        let directory = Arc::clone(&access.directory);
+        let user = BuiltinUser { directory, name: name.to_owned(), _leases: leases };
         let mut login = Login { credentials: vec![Arc::new(user)], ..Login::default() };
         login.change_context(|context| context.name = NameSource::Builtin);
         by_password(is_right, name, login)
@@ -284,10 +293,17 @@ impl Credential for FileUser {
 }
 
 #[derive(Debug)]
-struct BuiltinUser(Arc<Directory>, String);
+struct BuiltinUser {
+    directory: Arc<Directory>,
+    name: String,
+    _leases: Leases,
+}
 
 impl Credential for BuiltinUser {
     fn withdrawn(&self) -> Option<&'static str> {
-        self.0.user(&self.1).is_none_or(|user| user.password.is_none()).then_some(DELETED)
+        self.directory
+            .user(&self.name)
+            .is_none_or(|user| user.password.is_none())
+            .then_some(DELETED)
     }
 }

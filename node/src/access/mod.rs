@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `chain`, `link`, `grant`, `jwt` | the authentication chain |
 //! | `realms` | the realms that a configuration can give a client |
+//! | `fetch` | users and rules that a leaf gets on demand |
 //! | `sources` | authorisation sources |
 //! | `backend`, `cache` | HTTP, SQL, Redis and LDAP servers |
 //! | `certificate`, [`users`] | client certificates; the users file and password checks |
@@ -21,6 +22,7 @@ mod backend;
 mod cache;
 mod certificate;
 mod chain;
+mod fetch;
 mod grant;
 mod jwt;
 mod link;
@@ -40,9 +42,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
-use verge_access::directory::Directory;
+use verge_access::directory::{Directory, copies};
 use verge_access::password::Authn;
-use verge_access::policy::{Answer, Denials};
+use verge_access::policy::{Answer, Denials, Question};
 use verge_access::{Client, Decision, Policy, Request};
 use verge_broker_core::shard::api::{Inquiry, Mail};
 use verge_config::Config;
@@ -70,6 +72,7 @@ pub struct Access {
     directory: Arc<Directory>,
     denials: Arc<Denials>,
     hashing: Hashing,
+    fetcher: fetch::Fetcher,
     ocsp: Option<Arc<Ocsp>>,
     runtime: Handle,
     shards: OnceLock<Arc<[ShardMailbox]>>,
@@ -124,6 +127,7 @@ impl Access {
             directory: Arc::default(),
             denials: Arc::default(),
             hashing: Hashing::new(clock),
+            fetcher: fetch::Fetcher::default(),
             ocsp: Ocsp::for_clients(&config.revocation),
             runtime: runtime.handle().clone(),
             shards: OnceLock::new(),
@@ -200,10 +204,10 @@ impl Access {
 
     /// Puts a shard's question to its back end, and mails the answer to `shard`.
     pub fn answer(&self, inquiry: Inquiry, shard: ShardMailbox) {
-        let state = self.state.load_full();
+        let (Some(this), state) = (self.this.upgrade(), self.state.load_full()) else { return };
         self.runtime.spawn(async move {
             let (client, mountpoint) = (inquiry.client(), inquiry.mountpoint.as_deref());
-            let (answer, ttl) = state.sources.answer(&inquiry.question, &client, mountpoint).await;
+            let (answer, ttl) = this.ask(&state, &inquiry.question, &client, mountpoint).await;
             let Inquiry { conn, question, .. } = inquiry;
             shard.put(ShardMail(Mail::Authorized { conn, question, answer, ttl }));
         });
@@ -233,10 +237,23 @@ impl Access {
                 }
                 Decision::Unavailable(source) => return (None, format!("{source} (failed)")),
                 Decision::Ask(question) => {
-                    let (answer, _) = state.sources.answer(&question, client, None).await;
+                    let (answer, _) = self.ask(&state, &question, client, None).await;
                     answers.insert(question, answer);
                 }
             }
+        }
+    }
+
+    async fn ask(
+        &self,
+        state: &State,
+        question: &Question,
+        client: &Client<'_>,
+        mountpoint: Option<&str>,
+    ) -> (Answer, std::time::Duration) {
+        match *question == copies::QUESTION {
+            true => self.answer_with_copies(client).await,
+            false => state.sources.answer(question, client, mountpoint).await,
         }
     }
 
@@ -264,13 +281,14 @@ impl std::fmt::Debug for Access {
 }
 
 async fn watch(access: Weak<Access>, state: Weak<State>) {
-    while let Some((access, state)) = access.upgrade().zip(state.upgrade()) {
+    let mut looks = files::Looks::default();
+    loop {
+        looks.next().await;
+        let Some((access, state)) = access.upgrade().zip(state.upgrade()) else { return };
         state.refresh_keys();
         let has_changed = tokio::task::spawn_blocking(move || state.reload_changed_files()).await;
         if has_changed.unwrap_or(false) {
             access.publish();
         }
-        drop(access);
-        tokio::time::sleep(files::LOOK_EVERY).await;
     }
 }

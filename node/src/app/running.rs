@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use verge_broker_core::shard::api::Mail;
 use verge_mesh::pem::expiry;
+use verge_runtime::idle::Pace;
 use verge_runtime::{clock, systemd};
 
 use super::signals::Signals;
@@ -82,10 +83,11 @@ impl Node {
                 while hangup.recv().await.is_some() {
                     // What came of it is in the log.
                     let _ = self.listeners.reload();
+                    verge_runtime::idle::note_input();
                 }
             };
             let mut reloads = std::pin::pin!(reloads);
-            let mut service = tokio::time::interval(SERVICE_PERIOD);
+            let mut service = Pace::new(SERVICE_PERIOD);
             let listeners = Arc::downgrade(&self.listeners);
             tokio::spawn(expiry::watch(Arc::new(move || {
                 listeners.upgrade().map(|it| it.expiries()).unwrap_or_default()
@@ -113,7 +115,7 @@ impl Node {
                             Wanted::Serving => self.set_empty(false),
                         }
                     }
-                    _ = service.tick() => {
+                    () = service.tick() => {
                         self.restart_if_copied();
                         self.tell_service(is_leaving || *self.wanted.borrow() != Wanted::Serving);
                     }
@@ -153,7 +155,7 @@ impl Node {
         done &= threads::join_by(threads.things.take(), deadline);
         done &= threads::join_by(threads.sys.take(), deadline);
         done &= threads::join_by(threads.disk.take(), deadline);
-        let memory = threads.memory.take().inspect(|memory| memory.thread().unpark());
+        let memory = threads.memory.take();
         done &= threads::join_by(memory, deadline);
         done &= threads::join_by(threads.admin.take(), deadline);
         // Every handle of the writer went with its thread, so it flushes and ends.

@@ -16,7 +16,7 @@ use verge_storage::Store;
 use super::StartError;
 use crate::access::{Access, AccessRuntime};
 use crate::functions::Functions;
-use crate::mesh::SettingsSink;
+use crate::mesh::{SettingsSink, Sinks};
 use crate::reload::Listeners;
 use crate::rules::Rules;
 use crate::tls::live::Live;
@@ -59,22 +59,24 @@ impl Security {
     }
 
     /// Puts settings that the mesh thread reports into effect.
-    pub(super) fn sink(
+    pub(super) fn sinks(
         &self,
         rules: &Arc<Rules>,
         functions: &Arc<Functions>,
         (fleet, files): (Arc<Fleet>, Arc<crate::files::FileService>),
-    ) -> SettingsSink {
+    ) -> Sinks {
         let (rules, functions) = (Arc::clone(rules), Arc::clone(functions));
         let (access, settings) = (Arc::clone(&self.access), Arc::clone(&self.settings));
-        Box::new(move |changed| {
+        let for_copies = Arc::clone(&access);
+        let settings: SettingsSink = Box::new(move |changed| {
             changed.iter().for_each(|setting| settings.apply(setting));
             fleet.apply(changed);
             rules.apply(changed);
             functions.apply(changed);
             files.apply(changed);
             access.publish();
-        })
+        });
+        Sinks { settings, copies: Box::new(move |events| for_copies.take_copies(events)) }
     }
 
     /// Starts the tasks that follow revocations.

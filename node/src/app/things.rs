@@ -2,26 +2,23 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use verge_broker_core::internal::ThingTurn;
 use verge_broker_core::shared::NodeShared;
 use verge_broker_core::things::{ThingDriver, ThingSettings};
 use verge_config::Config;
 use verge_mesh_proto::settings::Setting;
 use verge_runtime::clock::Clock;
+use verge_runtime::idle::HEARTBEAT;
+use verge_runtime::thread::with_timers;
 use verge_storage::StoreError;
 
 use crate::alarm::Alarm;
 use crate::mailbox::shard::Mailboxes;
 
-/// How soon the thread notices a shutdown.
-const WAIT_MAX: Duration = Duration::from_millis(250);
-
-pub(super) struct ThingThread(ThingDriver, Receiver<()>);
+pub(super) struct ThingThread(ThingDriver, Arc<Notify>);
 
 impl ThingThread {
     /// `None` without `things.enabled`.
@@ -38,9 +35,10 @@ impl ThingThread {
         (settings.trusts_client_id, settings.documents_max) =
             (section.trust_client_id, section.cache_documents_max);
         settings.has_seeds = config.mesh.join.len() + config.mesh.join_names.len() > 0;
-        let (wake, woken) = sync_channel(1);
+        let woken = Arc::new(Notify::new());
+        let wake = Arc::clone(&woken);
         let driver = ThingDriver::open(shared, (settings, stored), rand::random(), move || {
-            _ = wake.try_send(())
+            wake.notify_one()
         })?;
         Ok(Some(Self(driver, woken)))
     }
@@ -49,19 +47,25 @@ impl ThingThread {
         self,
         (mailboxes, clock): (Mailboxes, Clock),
         alarm: Alarm,
-        stop: watch::Receiver<bool>,
+        mut stop: watch::Receiver<bool>,
     ) -> io::Result<JoinHandle<()>> {
         let Self(mut driver, woken) = self;
         Builder::new().name("things".into()).spawn(move || {
             let _alarm = alarm;
-            while stop.has_changed().is_ok() && !*stop.borrow() {
-                let ThingTurn { hub, shard, due } = driver.step(clock.now());
-                hub.into_iter().for_each(|mail| mailboxes.hub.send(mail));
-                shard.into_iter().for_each(|mail| mailboxes.shards[0].send(mail));
-                let _ = woken.recv_timeout(
-                    due.map_or(WAIT_MAX, |it| it.since(clock.now().mono).min(WAIT_MAX)),
-                );
-            }
+            with_timers(async {
+                loop {
+                    let ThingTurn { hub, shard, due } = driver.step(clock.now());
+                    hub.into_iter().for_each(|mail| mailboxes.hub.send(mail));
+                    shard.into_iter().for_each(|mail| mailboxes.shards[0].send(mail));
+                    let wait = due.map_or(HEARTBEAT, |due| due.since(clock.now().mono));
+                    tokio::select! {
+                        biased;
+                        _ = stop.wait_for(|stop| *stop) => return,
+                        () = std::future::ready(()), if wait.is_zero() => {}
+                        _ = tokio::time::timeout(wait, woken.notified()) => {}
+                    }
+                }
+            });
         })
     }
 }

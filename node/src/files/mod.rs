@@ -32,6 +32,7 @@ use verge_mesh_proto::Channel;
 use verge_mesh_proto::settings::Setting;
 use verge_model::{Millis, NodeId, Role};
 use verge_runtime::clock::Clock;
+use verge_runtime::idle::{HEARTBEAT, Pace};
 
 use self::disk::{Directory, Upload, UploadError};
 use crate::mailbox::hub::HubMailbox;
@@ -261,10 +262,13 @@ impl Drop for FileService {
 }
 
 async fn tick(service: Weak<FileService>) {
+    let mut ticks = Pace::new(TICK);
     loop {
-        tokio::time::sleep(TICK).await;
+        ticks.tick().await;
         let Some(service) = service.upgrade() else { return };
         service.fit_cache();
         service.with_core(Files::handle_timeout);
+        let soon = service.clock.now().mono + HEARTBEAT;
+        ticks.stay_awake_if(service.view(Files::poll_timeout).is_some_and(|due| due <= soon));
     }
 }

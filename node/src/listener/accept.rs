@@ -72,8 +72,9 @@ impl Doorman {
     /// its shard does.
     fn only_shard(&self) -> Option<ShardIndex> {
         let delays = || self.has_users && self.shared.failed_logins.is_any(self.clock.now().mono);
-        (self.shards.len() == 1 && !self.access.state().has_chain() && !delays())
-            .then_some(ShardIndex(0))
+        let waits =
+            || self.access.state().has_chain() || self.access.directory().holds_only_copies();
+        (self.shards.len() == 1 && !waits() && !delays()).then_some(ShardIndex(0))
     }
 
     /// Lets a client go on introducing itself. While memory is full every CONNECT is refused, and only a few may get
@@ -121,6 +122,7 @@ pub async fn serve(listener: Arc<Listener>, doorman: Doorman, mut stop: watch::R
         };
         match accepted {
             Ok((stream, peer)) => {
+                verge_runtime::idle::note_input();
                 steps::small_step().await;
                 let peer = transport::canonical(peer);
                 let Some(place) = listener.take_place(&doorman) else {

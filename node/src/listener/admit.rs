@@ -69,7 +69,7 @@ pub(super) async fn admit(
             tokio::time::sleep(delay.min(doorman.connect_timeout / 2)).await;
         }
     }
-    let admission = doorman.access.admit_in(&terms.context, attempt, Some(&connect)).await;
+    let mut admission = doorman.access.admit_in(&terms.context, attempt, Some(&connect)).await;
     let decided = admission.as_ref().and_then(|admission| admission.principal.clone());
     if decided == Some(Err(ReasonCode::BadUserNameOrPassword)) {
         failures.note(peer.ip(), name, doorman.clock.now().mono);
@@ -80,6 +80,10 @@ pub(super) async fn admit(
         true => connect.client_id,
         false => Some(&*principal).filter(|name| !name.is_empty()).or(username).unwrap_or_default(),
     };
+    if doorman.access.directory().holds_only_copies() {
+        let name = Some(&*principal).filter(|name| !name.is_empty()).or(username);
+        doorman.access.complete(admission.get_or_insert_default(), name, client_id).await;
+    }
     let count = u16::try_from(doorman.shards.len()).expect("shards are counted in 16 bits");
     let key = ClientKey { client_id: client_id.into(), principal };
     let shard = if key.client_id.is_empty() { shard } else { ShardIndex::of(&key, count) };

@@ -90,6 +90,7 @@ impl HubMailbox {
 
     /// Tells that rows were added to logs. A few rows for a lingering uplink do not wake the thread.
     pub fn appended(&self, rows: Vec<(LogKey, u64, Bytes)>) {
+        verge_runtime::idle::note_input();
         let streams = rows.iter().try_fold(0, |bits, (log, ..)| match log {
             LogKey::Outbox { stream } if rows.len() <= UNANNOUNCED_MAX => {
                 Some(bits | bit_of(*stream))

@@ -3,13 +3,15 @@
 
 use std::io;
 use std::sync::Arc;
-use std::thread::{self, Builder, JoinHandle};
+use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use verge_broker_core::memory::Memory;
 use verge_broker_core::shared::NodeShared;
 use verge_runtime::clock::instant;
+use verge_runtime::idle::Pace;
+use verge_runtime::thread::with_timers;
 
 use super::{LOOK_EVERY, MIB, look};
 use crate::alarm::Alarm;
@@ -28,7 +30,7 @@ const GIVE_BACK_EVERY: Duration = Duration::from_secs(5);
 const GIVE_BACK_EVERY_WHILE_FULL: Duration = Duration::from_secs(1);
 
 /// Starts the thread. It calls `when_full` after each look that finds memory full, and ends when `stop` is true or has
-/// no sender; at once if it is unparked then.
+/// no sender.
 ///
 /// # Errors
 /// The system gives no thread.
@@ -37,22 +39,35 @@ pub fn spawn(
     when_full: impl Fn() + Send + 'static,
     give_back: fn(),
     alarm: Alarm,
-    stop: watch::Receiver<bool>,
+    mut stop: watch::Receiver<bool>,
 ) -> io::Result<JoinHandle<()>> {
     Builder::new().name("memory".into()).spawn(move || {
-        let (_alarm, memory, mut given_back) = (alarm, &shared.memory, instant());
-        while stop.has_changed().is_ok() && !*stop.borrow() {
-            look(memory);
-            if memory.is_full() {
-                when_full();
+        let _alarm = alarm;
+        with_timers(async {
+            tokio::select! {
+                () = follow(&shared.memory, when_full, give_back) => {}
+                _ = stop.wait_for(|stop| *stop) => {}
             }
-            if given_back.elapsed() >= freed_pages_are_kept(memory) {
-                give_back();
-                given_back = instant();
-            }
-            thread::park_timeout(until_next_look(memory));
-        }
+        });
     })
+}
+
+async fn follow(memory: &Memory, when_full: impl Fn(), give_back: fn()) {
+    let (mut looks, mut given_back) = (Pace::new(LOOK_EVERY), instant());
+    loop {
+        looks.tick().await;
+        let before = memory.used();
+        look(memory);
+        if memory.is_full() {
+            when_full();
+        }
+        if given_back.elapsed() >= freed_pages_are_kept(memory) {
+            give_back();
+            given_back = instant();
+        }
+        looks.set_period(until_next_look(memory));
+        looks.stay_awake_if(memory.is_short() || memory.used().abs_diff(before) >= MIB);
+    }
 }
 
 fn freed_pages_are_kept(memory: &Memory) -> Duration {

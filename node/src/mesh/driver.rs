@@ -17,7 +17,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Sleep;
 use verge_broker_core::hub::{Hub, HubOutput};
-use verge_broker_core::internal::HubAction;
+use verge_broker_core::internal::{HubAction, ToHub};
 use verge_broker_core::shard::api::Ticket;
 use verge_broker_core::shared::NodeShared;
 use verge_mesh::{LinkEvent, LinkEvents, LinkKind, LinkStats, Links};
@@ -32,8 +32,9 @@ use verge_storage::{Batch, Promise, Store};
 use verge_storage_rocksdb::WriterHandle;
 
 use self::send::is_request;
-use super::SettingsSink;
+use super::Sinks;
 use super::silence::SilenceWatch;
+use super::slack::Slack;
 use super::to_shards::ToShards;
 use super::view::{MeshView, Seen};
 use crate::mailbox::Piece;
@@ -77,7 +78,7 @@ pub(super) struct Parts {
     pub(super) uplink: Uplink,
     pub(super) rows: mpsc::Receiver<RowsRead>,
     pub(super) view: Arc<ArcSwap<MeshView>>,
-    pub(super) settings: SettingsSink,
+    pub(super) sinks: Sinks,
 }
 
 /// The loop.
@@ -94,8 +95,9 @@ pub(super) struct Driver {
     uplink: Uplink,
     rows: mpsc::Receiver<RowsRead>,
     view: Arc<ArcSwap<MeshView>>,
-    settings: SettingsSink,
+    sinks: Sinks,
     silence: SilenceWatch,
+    slack: Slack,
     view_due: Millis,
     /// The soonest that it is made anew.
     view_rests_until: Millis,
@@ -145,7 +147,7 @@ impl Driver {
             mut uplink,
             rows,
             view,
-            settings,
+            sinks,
         } = parts;
         mailboxes.relay_through(&shared);
         let (links, events) = links.unzip();
@@ -168,8 +170,9 @@ impl Driver {
             uplink,
             rows,
             view,
-            settings,
+            sinks,
             silence: SilenceWatch::default(),
+            slack: Slack::new(clock.now().mono),
             view_due: Millis(0),
             view_rests_until: Millis(0),
             tidy_due: Millis(0),
@@ -182,6 +185,8 @@ impl Driver {
             stopping: false,
         };
         this.publish(clock.now());
+        // The stored ones, before any client is served.
+        this.apply_copies();
         this
     }
 
@@ -248,6 +253,10 @@ impl Driver {
     }
 
     fn take(&mut self, woken: Woken, now: Now) {
+        self.slack.note_woken(now.mono);
+        if self.is_input(&woken) {
+            self.slack.note_input(now.mono);
+        }
         match woken {
             Woken::Addresses(addresses) => {
                 self.hub.set_addresses(&addresses, now);
@@ -281,6 +290,21 @@ impl Driver {
         }
         if self.tidy_due <= now.mono {
             self.tidy_retained(now);
+        }
+    }
+
+    /// What other threads ask or repeat periodically is none, or they would keep each other awake.
+    fn is_input(&self, woken: &Woken) -> bool {
+        let is_routine = |piece: &HubPiece| match piece {
+            Piece::Own(mail) => matches!(mail, ToHub::Inspect(_)),
+            Piece::Released(item) => {
+                matches!(item, HubItem::Serve(service) if *service == self.hub.core().service())
+            }
+        };
+        match woken {
+            Woken::Time => false,
+            Woken::Mail => !self.done.is_empty() || !self.mail.iter().all(is_routine),
+            Woken::Addresses(_) | Woken::Link(_) | Woken::Rows(_) => true,
         }
     }
 
@@ -511,9 +535,17 @@ impl Driver {
     fn apply_settings(&mut self) {
         let changed: Vec<_> = std::iter::from_fn(|| self.hub.poll_setting()).collect();
         if !changed.is_empty() {
-            (self.settings)(&changed);
+            (self.sinks.settings)(&changed);
         }
+        self.apply_copies();
         self.hub.note_settings_applied();
+    }
+
+    fn apply_copies(&mut self) {
+        let copies = Vec::from_iter(std::iter::from_fn(|| self.hub.poll_copy()));
+        if !copies.is_empty() {
+            (self.sinks.copies)(copies);
+        }
     }
 
     fn find(&mut self, client: ClientKey, answer: oneshot::Sender<Found>, now: Now) {
@@ -559,7 +591,12 @@ impl Driver {
         let blocked = !self.commits.is_empty() || self.to_shards.waiting() > 0;
         let retry = blocked.then(|| self.clock.now().mono + RETRY);
         let silence = self.silence.poll_timeout();
-        let due = [Some(self.hub.poll_timeout()), self.uplink.poll_timeout(), silence, retry];
-        due.into_iter().flatten().fold(self.view_due.min(self.tidy_due), Millis::min)
+        let (core, own) = (self.hub.core(), self.view_due.min(self.tidy_due));
+        let mut timers = self.hub.poll_timeout().min(own);
+        // SWIM needs exact timers, and never leaves a node without input anyway.
+        if self.links.is_none() || core.is_leaf(core.own().key()) {
+            timers = self.slack.defer(timers);
+        }
+        [self.uplink.poll_timeout(), silence, retry].into_iter().flatten().fold(timers, Millis::min)
     }
 }

@@ -13,6 +13,7 @@
 mod driver;
 pub mod peers;
 mod silence;
+mod slack;
 mod to_shards;
 pub mod view;
 
@@ -28,6 +29,7 @@ use verge_broker_core::shared::NodeShared;
 use verge_config::sections::{MeshSection, UplinkSection};
 use verge_mesh::{BindError, Links, LinksConfig};
 use verge_mesh_proto::settings::Setting;
+use verge_model::internal::personal::CopyEvent;
 use verge_runtime::clock::Clock;
 use verge_runtime::thread::on_this_thread;
 use verge_service::mesh::names::NameWatch;
@@ -44,6 +46,13 @@ use crate::uplink::Uplink;
 
 /// Puts changed settings into effect. It runs on the mesh thread.
 pub type SettingsSink = Box<dyn Fn(&[Setting]) + Send>;
+
+/// What puts settings into effect.
+pub(crate) struct Sinks {
+    pub(crate) settings: SettingsSink,
+    /// For those that a leaf gets on demand.
+    pub(crate) copies: Box<dyn Fn(Vec<CopyEvent>) + Send>,
+}
 
 /// What the mesh thread is given.
 pub struct MeshSetup {
@@ -114,11 +123,19 @@ pub fn spawn_with_settings(
     names: Option<MeshSection>,
     settings: SettingsSink,
 ) -> Result<(JoinHandle<()>, Option<Links>), MeshError> {
+    spawn_with_sinks(setup, names, Sinks { settings, copies: Box::new(drop) })
+}
+
+pub(crate) fn spawn_with_sinks(
+    setup: MeshSetup,
+    names: Option<MeshSection>,
+    sinks: Sinks,
+) -> Result<(JoinHandle<()>, Option<Links>), MeshError> {
     let (started, start) = sync_channel(1);
     let thread = Builder::new().name("mesh".into()).spawn(move || {
         let _alarm = setup.alarm.clone();
         on_this_thread(async move {
-            match begin(setup, names, settings) {
+            match begin(setup, names, sinks) {
                 Ok((driver, links)) => {
                     let _ = started.send(Ok(links));
                     driver.run().await;
@@ -143,7 +160,7 @@ pub fn spawn_with_settings(
 fn begin(
     setup: MeshSetup,
     names: Option<MeshSection>,
-    settings: SettingsSink,
+    sinks: Sinks,
 ) -> Result<(Driver, Option<Links>), MeshError> {
     let links = setup.links.map(Links::bind).transpose()?;
     let commands = links.as_ref().map(|(links, _)| links.clone());
@@ -164,7 +181,7 @@ fn begin(
         uplink,
         rows,
         view: setup.view,
-        settings,
+        sinks,
     };
     Ok((Driver::new(parts), commands))
 }

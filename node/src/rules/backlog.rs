@@ -7,12 +7,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::{oneshot, watch};
-use tokio::time::sleep;
 use utoipa::ToSchema;
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_connect::web::blocking;
 use verge_rules::{Destination, RuleSet};
 use verge_runtime::clock::instant;
+use verge_runtime::idle::Pace;
 use verge_runtime::stall::Stall;
 use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::{Batch, LogKey, Promise, Store, StoreError};
@@ -107,6 +107,7 @@ impl Backlogs {
 
     /// Measures the streams, and drops the oldest rows of one that is beyond the bound.
     pub(super) async fn keep(self, outbox: Outbox, mut rules: watch::Receiver<RuleSet>) {
+        let mut looks = Pace::new(MEASURE_EVERY);
         loop {
             let (this, store) = (self.clone(), Arc::clone(&outbox.store));
             let measured =
@@ -134,7 +135,8 @@ impl Backlogs {
             if is_idle && rules.changed().await.is_err() {
                 return;
             }
-            sleep(MEASURE_EVERY).await;
+            looks.stay_awake_if(self.all.lock().values().any(|backlog| backlog.rows > 0));
+            looks.tick().await;
         }
     }
 

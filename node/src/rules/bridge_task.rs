@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until};
 use verge_broker_core::rules::{Custody, Ingress};
 use verge_broker_core::shard::api::Mail;
 use verge_mqtt_proto::OwnedPublishProperties;
@@ -53,17 +52,17 @@ impl NodeBridge {
         let removed = self.removed_filters(&outbox).await;
         let removed = removed.map_err(|cause| stream.note_failure(cause)).unwrap_or_default();
         let mut exchange = Exchange::of_node(Arc::clone(&self.bridge), removed);
-        let (mut rows, mut read_at) = (BTreeMap::<u64, Bytes>::new(), Instant::now());
+        let (mut rows, mut may_have_rows) = (BTreeMap::<u64, Bytes>::new(), true);
+        let mut looks = verge_runtime::idle::Pace::new(POLL_EVERY);
         let (mut arriving, mut arriving_bytes) = (VecDeque::<Arriving>::new(), 0);
         loop {
             let reading = exchange.reading();
             stream.set_reading(reading);
-            if reading != Reading::Paused && read_at <= Instant::now() {
+            if reading != Reading::Paused && may_have_rows {
                 let page = stream.page().await;
+                looks.stay_awake_if(page.is_err() || !rows.is_empty());
                 let page = page.map_err(|cause| stream.note_failure(cause)).unwrap_or_default();
-                if page.is_empty() {
-                    read_at = Instant::now() + POLL_EVERY;
-                }
+                may_have_rows = !page.is_empty();
                 for row in page {
                     match exchange.push(row.seq, &row.value, row.made_at) {
                         Ok(true) => {
@@ -94,7 +93,11 @@ impl NodeBridge {
                     continue;
                 }
                 reports = exchange.next(), if reads => reports,
-                () = sleep_until(read_at), if has_room => continue,
+                () = tokio::task::yield_now(), if has_room && may_have_rows => continue,
+                () = looks.tick(), if has_room => {
+                    may_have_rows = true;
+                    continue;
+                }
             };
             self.connected.store(exchange.is_connected().into(), Ordering::Relaxed);
             for report in reports {

@@ -19,7 +19,7 @@ use verge_storage::{Batch, LogKey};
 use super::backlog::{Backlogs, Outbox};
 use super::dead_letters::Letter;
 
-/// How often a reader looks at its empty stream.
+/// How often a reader looks at its empty stream while the node has input.
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// Most rows and bytes that are read at once.

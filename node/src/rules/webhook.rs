@@ -72,7 +72,8 @@ impl Webhook {
         let (mut lanes, mut requests) = (Lanes::new(self.parallel), JoinSet::new());
         // Each row that is not settled, and whether an attempt at it may have reached the service unanswered.
         let mut open: BTreeMap<u64, (Row, bool)> = BTreeMap::new();
-        let (keys, start, mut read_at) = (RandomState::new(), instant(), Millis(0));
+        let (keys, start, mut may_have_rows) = (RandomState::new(), instant(), true);
+        let mut looks = verge_runtime::idle::Pace::new(POLL_EVERY);
         let now = || Millis(0) + instant().duration_since(start);
         let (mut last, mut bytes) = (0, 0);
         loop {
@@ -82,13 +83,11 @@ impl Webhook {
             let reading = lanes.reading(has_room);
             let reads = reading != Reading::Paused;
             stream.set_reading(reading);
-            if reads && read_at <= now() {
-                let rows = stream
-                    .page()
-                    .await
-                    .map_err(|cause| stream.note_failure(cause))
-                    .unwrap_or_default();
-                read_at = if rows.is_empty() { now() + POLL_EVERY } else { Millis(0) };
+            if reads && may_have_rows {
+                let rows = stream.page().await;
+                looks.stay_awake_if(rows.is_err());
+                let rows = rows.map_err(|cause| stream.note_failure(cause)).unwrap_or_default();
+                may_have_rows = !rows.is_empty();
                 for row in rows {
                     let key = keys.hash_one(self.order_key.render(&row.value).ok());
                     if has_room {
@@ -114,10 +113,15 @@ impl Webhook {
             if let Err(cause) = stream.settle(lanes.first()).await {
                 stream.back_off(cause).await;
             }
-            let due = lanes.poll_timeout().into_iter().chain(reads.then_some(read_at)).min();
+            let due = (reads && may_have_rows).then(now).or(lanes.poll_timeout());
+            looks.stay_awake_if(!open.is_empty());
             let first = tokio::select! {
                 Some(ended) = requests.join_next() => Some(ended),
-                () = sleep(due.map_or(POLL_EVERY, |due| due.since(now()))) => None,
+                () = sleep(due.unwrap_or_default().since(now())), if due.is_some() => None,
+                () = looks.tick() => {
+                    may_have_rows = true;
+                    None
+                }
             };
             for ended in first.into_iter().chain(std::iter::from_fn(|| requests.try_join_next())) {
                 let (seq, (answer, is_answered)) = ended.expect("sending does not panic");

@@ -270,6 +270,9 @@ impl Driver {
             tracing::error!(%error, "sockets cannot be watched");
         }
         let has_more = std::mem::take(&mut self.has_unasked) && self.take_more();
+        if count > 0 {
+            verge_runtime::idle::note_input();
+        }
         has_more || count > 1
     }
 
@@ -280,7 +283,11 @@ impl Driver {
             connections.became_ready(id, ready, || self.core.is_urgent(id));
         });
         // An error is told by whoever waits for sockets.
-        more.is_ok_and(|count| count > 0)
+        let has_more = more.is_ok_and(|count| count > 0);
+        if has_more {
+            verge_runtime::idle::note_input();
+        }
+        has_more
     }
 
     /// Looks after a connection: reads while there is something and it is wanted.

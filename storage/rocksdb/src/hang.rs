@@ -25,8 +25,12 @@ impl Writes {
         result
     }
 
+    pub(crate) fn is_under_way(&self) -> bool {
+        self.under_way.load(Relaxed) > 0
+    }
+
     pub(crate) fn check(&self, health: &Health) {
-        if self.under_way.load(Relaxed) > 0
+        if self.is_under_way()
             && self.checks.fetch_add(1, Relaxed) >= CHECKS_MAX
             && health.refuse(Trouble::Write)
         {

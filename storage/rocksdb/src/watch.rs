@@ -92,6 +92,16 @@ impl RocksStore {
         }
     }
 
+    /// Whether a write is under way or the store has trouble, so that [`Self::look_after`] must keep its period.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_watching(&self) -> bool {
+        self.committing.is_locked()
+            || self.writes.is_under_way()
+            || self.health.is_refusing()
+            || self.health.is_unread()
+    }
+
     fn review_watermark(&self) {
         if let Some(db) = self.watermark.has_moved().then(|| self.db().ok()).flatten() {
             self.watermark.review(&self.opening.config.dir, &db);

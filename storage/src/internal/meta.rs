@@ -63,7 +63,11 @@ pub const UNROUTED: Rows = Rows { prefix: b"unrouted/", is_data: true };
 /// Since when a session whose older segments are open has been at this node.
 pub const ARRIVALS: Rows = Rows { prefix: b"arrival/", is_data: false };
 
-const ALL: [Rows; 21] = [
+/// Which personal settings a leaf knows, and whether a server has had all settings.
+pub const SETTING_COPIES: Rows = Rows { prefix: b"setting-copy/", is_data: false };
+
+const ALL: [Rows; 22] = [
+    SETTING_COPIES,
     ARRIVALS,
     UNROUTED,
     STARTS,

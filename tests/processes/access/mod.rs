@@ -5,6 +5,7 @@ mod databases;
 mod files;
 mod http;
 mod keycloak;
+mod leaves;
 mod listeners;
 mod realms;
 mod revocation;

@@ -11,7 +11,8 @@ use crate::time::{millis, pause, until};
 /// A regional node and three units.
 fn region<const N: usize>(site: &Site, settings: [&str; N]) -> [Node; 4] {
     let start = |name, role, join: &[&Node]| {
-        site.mesh_node(name, role, join).env("VERGE_TEST_LEAVES", "1").with(settings).started()
+        let node = site.mesh_node(name, role, join).env("VERGE_TEST_PINNED_FILTERS", "map/#");
+        node.env("VERGE_TEST_LEAVES", "1").with(settings).started()
     };
     let r = start("r", "regional", &[]);
     let [a, b, c] = ["a", "b", "c"].map(|name| start(name, "rsu", &[&r]));
@@ -69,6 +70,34 @@ fn a_unit_has_retained_values_only_while_it_subscribes_to_them() {
 }
 
 #[test]
+fn a_unit_keeps_pinned_values_up_to_date_and_they_take_no_room_from_its_own() {
+    let site = Site::new();
+    let [mut r, a, mut b, mut c] = region(&site, []);
+    let kept = |node: &Node| node.metric("verge_retained_messages", "");
+    let retain = |client: &mut Client, topic: &str, payload: &str| {
+        client.publish_with(topic, payload, AtLeastOnce, true);
+        client.settle();
+    };
+    c.terminate();
+    let mut writer = client("writer", &a);
+    ["other", "map/1", "map/2", "map/3"].into_iter().for_each(|it| retain(&mut writer, it, "x"));
+    until("the pinned ones have come", || kept(&b) == 3);
+    retain(&mut client("remover", &r), "map/2", "");
+    until("so has the removal", || kept(&b) == 2);
+    b.terminate();
+    c.args(["--set", "retained.messages_max=2"]);
+    c.start();
+    until("a unit that was off has them", || kept(&c) == 2);
+
+    let mut reader = client("reader", &c);
+    r.kill();
+    retain(&mut reader, "phase", "red");
+    reader.subscribe("#", AtLeastOnce);
+    let topics = std::collections::BTreeSet::from_iter((0..3).map(|_| reader.next().topic));
+    assert_eq!(Vec::from_iter(topics), ["map/1", "map/3", "phase"]);
+}
+
+#[test]
 fn unwanted_qos_0_stays_at_its_unit_until_another_node_subscribes() {
     let site = Site::new();
     let [_r, a, b, _c] = region(&site, []);
@@ -108,4 +137,16 @@ fn a_unit_refuses_for_a_full_queue_at_another_unit() {
     let mut away = subscriber(&b, &r);
     away.disconnect();
     super::custody::is_refused_until_read(&a, &mut away, &b);
+}
+
+#[test]
+fn an_idle_unit_sleeps() {
+    let site = Site::new();
+    let [_r, a, ..] = region(&site, []);
+    // Polling gives sixty a second, and a busy machine gives none of this kind.
+    until("it wakes under ten times a second", || {
+        let before = a.wake_ups();
+        pause(millis(3_000));
+        a.wake_ups().saturating_sub(before) < 30
+    });
 }

@@ -227,7 +227,7 @@ impl MeshCore {
         if kind == LinkKind::Fast {
             self.regions.peer_up(&info, &mut self.fx);
             self.sweeps.peer_up(peer, &mut self.fx);
-            self.settings.peer_up(peer, &mut self.fx);
+            self.settings_link_up(peer);
         }
         self.greeted.insert(peer, info);
         if kind == LinkKind::Fast {

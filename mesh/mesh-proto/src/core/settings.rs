@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use verge_model::{NodeKey, Now};
+use verge_model::internal::personal::{CopyEvent, GroupsOf};
+use verge_model::{NodeKey, Now, Role};
 
 use super::MeshCore;
 use crate::output::{LinkKind, Output};
+use crate::settings::personal::StoredCopies;
 use crate::settings::{Authority, Setting};
+use crate::wire::Features;
 
 /// Why a revoked node's links are closed.
 pub(super) const REVOKED: &str = "the node is revoked";
@@ -14,7 +17,7 @@ pub(super) const REVOKED: &str = "the node is revoked";
 impl MeshCore {
     /// Takes part in the replication of settings. Call it before the first link is up.
     pub fn open_settings(&mut self, stored: Vec<Setting>, authority: Arc<dyn Authority>) {
-        self.settings.is_unit = self.own.role == verge_model::Role::Rsu;
+        self.settings.is_unit = self.own.role == Role::Rsu;
         self.settings.open(stored, authority);
     }
 
@@ -23,6 +26,7 @@ impl MeshCore {
         for setting in settings {
             self.settings.merge(setting, &mut self.fx);
         }
+        self.settings.tell_watchers(&mut self.fx);
         self.close_revoked(now);
         self.settle();
     }
@@ -53,5 +57,61 @@ impl MeshCore {
             }
             self.fx.push(Output::Close { peer, reason: REVOKED.to_owned() });
         }
+    }
+}
+
+/// [Personal settings](crate::settings::personal).
+impl MeshCore {
+    /// Makes this leaf get them on demand. Call it right after [`Self::open_settings`].
+    #[doc(hidden)]
+    pub fn fetch_personal_settings(
+        &mut self,
+        of: GroupsOf,
+        pinned_roles: Vec<String>,
+        stored: StoredCopies,
+    ) {
+        self.features = self.features.with(Features::ON_DEMAND);
+        self.settings.fetch_personal(of, pinned_roles, stored);
+    }
+
+    /// Makes this server answer such leaves. Call it right after [`Self::open_settings`].
+    #[doc(hidden)]
+    pub fn serve_personal_settings(&mut self, of: GroupsOf, stored: &StoredCopies) {
+        self.settings.serve_personal(of, stored);
+    }
+
+    /// This node has had all settings.
+    #[doc(hidden)]
+    pub fn note_settings_whole(&mut self) {
+        self.settings.watchers.iter_mut().for_each(|watchers| watchers.open(&mut self.fx));
+    }
+
+    /// Asks this leaf's servers for keys that a client needs.
+    #[doc(hidden)]
+    pub fn want_settings(&mut self, keys: &[String]) {
+        self.settings.want(keys, &mut self.fx);
+        self.settle();
+    }
+
+    /// The next change in what this leaf knows.
+    #[doc(hidden)]
+    pub fn poll_copy(&mut self) -> Option<CopyEvent> {
+        self.settings.copies.as_mut()?.events.pop_front()
+    }
+
+    pub(super) fn settings_link_up(&mut self, peer: NodeKey) {
+        if self.peer_features.get(&peer).is_some_and(|it| it.has(Features::ON_DEMAND)) {
+            self.settings.begin_on_demand(peer, &mut self.fx);
+        }
+        self.settings.peer_up(peer, &mut self.fx);
+    }
+
+    /// Only a regional node is believed when it says that a key has no value.
+    pub(super) fn take_personal(&mut self, peer: NodeKey, body: &[u8]) -> Result<(), String> {
+        let is_server = self.greeted.get(&peer).is_some_and(|info| info.role == Role::Regional);
+        if self.settings.copies.is_some() && !(is_server && self.accepts_relay(peer)) {
+            return Ok(());
+        }
+        self.settings.handle_personal(peer, body, &mut self.fx).map_err(|error| error.to_string())
     }
 }

@@ -15,8 +15,12 @@
 //! Settings(page)   ─▶
 //! ```
 //!
+//! A leaf leaves [personal] settings out of this exchange.
+//!
 //! The core reads two kinds of key itself: [`REVOKED_NODE_PREFIX`] and [grants](crate::grants).
 
+mod on_demand;
+pub(crate) mod personal;
 mod setting;
 mod table;
 #[cfg(test)]
@@ -28,10 +32,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use verge_model::internal::personal::Kind;
 use verge_model::{Millis, NodeId, NodeKey};
 
+use self::personal::{Copies, Watchers};
 pub use self::setting::{Authority, KEY_BYTES_MAX, Setting, VALUE_BYTES_MAX};
-use self::table::{BUCKETS, Table};
+use self::table::{BUCKETS, Scope, Table};
 use crate::effects::Effects;
 use crate::output::{Lane, LinkKind};
 use crate::wire::Frame;
@@ -96,6 +102,14 @@ pub(crate) struct Settings {
     /// Changes that the driver has not taken yet.
     changed: VecDeque<Setting>,
     must_announce: bool,
+    /// Whether that is also for a setting that is not personal.
+    has_common_change: bool,
+    /// At a leaf that gets personal settings on demand.
+    pub(crate) copies: Option<Box<Copies>>,
+    /// At a server of such leaves.
+    pub(crate) watchers: Option<Box<Watchers>>,
+    /// The linked peers that are such leaves.
+    on_demand: BTreeSet<NodeKey>,
     announce_from: Millis,
     /// Whether this node is a roadside unit.
     pub(crate) is_unit: bool,
@@ -106,6 +120,7 @@ pub(crate) struct Settings {
 /// A pull from one peer.
 #[derive(Debug, Default)]
 struct Pull {
+    scope: Scope,
     /// Buckets to ask for, with the peer's digest.
     buckets: Vec<(u8, u64)>,
     /// Those whose pages are awaited. The peer answers in order.
@@ -119,7 +134,11 @@ struct Pull {
 impl Pull {
     fn ask(&mut self, peer: NodeKey, bucket: u8, after: String, table: &Table, fx: &mut Effects) {
         self.asked.push_back(bucket);
-        send(peer, SettingsFrame::Ask { bucket, has: table.hashes(bucket, &after), after }, fx);
+        send(
+            peer,
+            SettingsFrame::Ask { bucket, has: table.hashes(self.scope, bucket, &after), after },
+            fx,
+        );
     }
 }
 
@@ -150,7 +169,10 @@ impl Settings {
         }
         if self.must_announce && self.announce_from <= now {
             (self.must_announce, self.announce_from) = (false, now + ANNOUNCE_PERIOD);
-            for peer in fx.peers(LinkKind::Fast).collect::<Vec<_>>() {
+            let is_common = std::mem::take(&mut self.has_common_change);
+            let peers =
+                fx.peers(LinkKind::Fast).filter(|it| is_common || self.scope(*it) == Scope::All);
+            for peer in Vec::from_iter(peers) {
                 self.peer_up(peer, fx);
             }
         }
@@ -158,13 +180,14 @@ impl Settings {
 
     pub(crate) fn peer_up(&self, peer: NodeKey, fx: &mut Effects) {
         if self.table.len() > 0 {
-            send(peer, SettingsFrame::Summary(self.table.digest()), fx);
+            send(peer, SettingsFrame::Summary(self.table.digest(self.scope(peer))), fx);
         }
     }
 
     pub(crate) fn peer_down(&mut self, peer: NodeKey) {
         self.pulls.remove(&peer);
         self.matched.remove(&peer);
+        self.end_on_demand(peer);
         self.has_progress = true;
     }
 
@@ -179,7 +202,12 @@ impl Settings {
 
     /// Applies and stores a setting that is verified or was issued here, if it is the newest.
     pub(crate) fn merge(&mut self, setting: Setting, fx: &mut Effects) {
-        if self.table.is_superseded_by(&setting) {
+        if self.takes(&setting) {
+            let is_personal = Kind::of(&setting.key).is_some();
+            if let Some(watchers) = self.watchers.as_mut().filter(|_| is_personal) {
+                watchers.note_change(self.table.get(&setting.key), &setting, fx);
+            }
+            self.has_common_change |= !is_personal;
             setting.store(&mut fx.batch);
             let kept = self.keep(setting);
             self.changed.push_back(kept);
@@ -191,14 +219,15 @@ impl Settings {
         if self.authority.is_none() {
             return;
         }
+        let scope = self.scope(peer);
         match frame {
-            SettingsFrame::Summary(digest) if digest == self.table.digest() => {}
+            SettingsFrame::Summary(digest) if digest == self.table.digest(scope) => {}
             SettingsFrame::Summary(_) => match self.pulls.get_mut(&peer) {
                 Some(pull) => pull.again = true,
                 None => self.begin_pull(peer, fx),
             },
             SettingsFrame::AskBuckets => {
-                send(peer, SettingsFrame::Buckets(self.table.bucket_digests()), fx);
+                send(peer, SettingsFrame::Buckets(self.table.bucket_digests(scope)), fx);
             }
             SettingsFrame::Buckets(digests) => {
                 let Some(pull) = self.pulls.get_mut(&peer) else { return };
@@ -209,7 +238,8 @@ impl Settings {
                 self.pull_next(peer, fx);
             }
             SettingsFrame::Ask { bucket, after, has } => {
-                let (page, more) = self.table.page(bucket, &after, &has.into_iter().collect());
+                let (page, more) =
+                    self.table.page(scope, bucket, &after, &has.into_iter().collect());
                 send(peer, SettingsFrame::Settings { page, more }, fx);
             }
             SettingsFrame::Settings { page, more } => {
@@ -226,6 +256,7 @@ impl Settings {
                 for setting in page {
                     self.receive(peer, setting, fx);
                 }
+                self.tell_watchers(fx);
                 self.pull_next(peer, fx);
             }
         }
@@ -236,25 +267,21 @@ impl Settings {
     }
 
     pub(crate) fn receive(&mut self, peer: NodeKey, setting: Setting, fx: &mut Effects) {
-        if !self.table.is_superseded_by(&setting) {
+        if !self.takes(&setting) {
             return;
         }
-        let verdict = if !setting.is_within_limits() {
-            Err("it is too large".to_owned())
-        } else if self.is_revoked(setting.issuer.key()) {
-            Err("its issuer is revoked".to_owned())
-        } else if self.table.len() >= SETTINGS_MAX && !self.table.has(&setting.key) {
-            Err(format!("there are {SETTINGS_MAX} settings already"))
-        } else {
-            self.authority.as_ref().map_or(Err(String::new()), |it| it.verify(&setting))
-        };
-        match verdict {
-            Ok(()) => {
-                self.may_wait |= self.is_unit && !self.must_announce;
-                self.merge(setting, fx);
-            }
-            Err(cause) => tracing::warn!(%peer, issuer = %setting.issuer, cause, "setting refused"),
+        if self.table.len() >= SETTINGS_MAX && !self.table.has(&setting.key) {
+            refuse(peer, &setting, &format!("there are {SETTINGS_MAX} settings already"));
+        } else if is_genuine(peer, &setting, self.authority.as_deref(), &self.revoked) {
+            self.may_wait |= self.is_unit && !self.must_announce;
+            self.merge(setting, fx);
         }
+    }
+
+    /// Whether a setting is news, and is not one that this node gets only on demand.
+    fn takes(&self, setting: &Setting) -> bool {
+        self.table.is_superseded_by(setting)
+            && (self.copies.is_none() || Kind::of(&setting.key).is_none())
     }
 
     fn keep(&mut self, setting: Setting) -> Setting {
@@ -270,7 +297,7 @@ impl Settings {
     }
 
     fn begin_pull(&mut self, peer: NodeKey, fx: &mut Effects) {
-        self.pulls.insert(peer, Pull::default());
+        self.pulls.insert(peer, Pull { scope: self.scope(peer), ..Pull::default() });
         send(peer, SettingsFrame::AskBuckets, fx);
     }
 
@@ -284,7 +311,7 @@ impl Settings {
             < if is_second { 1 } else { (ASKED.start() + pull.small_pages).min(*ASKED.end()) }
             && let Some((bucket, theirs)) = pull.buckets.pop()
         {
-            if theirs != 0 && theirs != self.table.bucket_digest(bucket) {
+            if theirs != 0 && theirs != self.table.bucket_digest(pull.scope, bucket) {
                 pull.ask(peer, bucket, String::new(), &self.table, fx);
             }
         }
@@ -295,6 +322,27 @@ impl Settings {
             }
         }
     }
+}
+
+/// Verifies a setting from a peer, and logs a refusal.
+fn is_genuine(
+    peer: NodeKey,
+    setting: &Setting,
+    authority: Option<&dyn Authority>,
+    revoked: &BTreeSet<NodeKey>,
+) -> bool {
+    let verdict = if !setting.is_within_limits() {
+        Err("it is too large".to_owned())
+    } else if revoked.contains(&setting.issuer.key()) {
+        Err("its issuer is revoked".to_owned())
+    } else {
+        authority.map_or(Err(String::new()), |it| it.verify(setting))
+    };
+    verdict.inspect_err(|cause| refuse(peer, setting, cause)).is_ok()
+}
+
+fn refuse(peer: NodeKey, setting: &Setting, cause: &str) {
+    tracing::warn!(%peer, issuer = %setting.issuer, cause, "setting refused");
 }
 
 fn send(peer: NodeKey, frame: SettingsFrame, fx: &mut Effects) {

@@ -69,7 +69,7 @@ impl Setting {
 
     /// Adds its row to a batch.
     pub fn store(&self, batch: &mut Batch) {
-        let key = KeyBuf::from_slice(&[ROW_PREFIX, self.key.as_bytes()].concat());
+        let key = Self::row_key(&self.key);
         let value = postcard::to_extend(self, vec![ROW_VERSION]).expect("a vector can grow");
         batch.push(Op::Put { family: Family::Meta, key, value: value.into() });
     }
@@ -94,6 +94,16 @@ impl Setting {
             range = page.rest;
         }
         Ok(all)
+    }
+
+    pub(super) fn row_key(key: &str) -> KeyBuf {
+        KeyBuf::from_slice(&[ROW_PREFIX, key.as_bytes()].concat())
+    }
+
+    /// About what it takes in a frame.
+    pub(super) fn bytes(&self) -> usize {
+        let value = self.value.as_ref().map_or(0, Bytes::len);
+        self.key.len() + value + self.certificates.len() + self.signature.len()
     }
 
     /// Orders the versions of one key. At equal stamps a removal wins.

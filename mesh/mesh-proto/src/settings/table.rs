@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use verge_model::internal::hash::{avalanche, fnv1a};
+use verge_model::internal::personal::Kind;
 
 use super::setting::Setting;
 
@@ -12,7 +13,16 @@ use super::setting::Setting;
 pub(super) const BUCKETS: usize = 256;
 
 /// Bytes of a page, beyond its first setting: 130 ms on a path of 1 Mbit/s.
-const PAGE_BYTES: usize = 16 * 1024;
+pub(super) const PAGE_BYTES: usize = 16 * 1024;
+
+/// The settings that two nodes compare.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Scope {
+    #[default]
+    All,
+    /// All but the personal ones.
+    Common,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
@@ -28,6 +38,22 @@ struct Bucket {
     settings: BTreeMap<String, (u64, Setting)>,
     /// The exclusive or of the hashes.
     digest: u64,
+    /// That of the personal ones alone.
+    personal_digest: u64,
+}
+
+impl Bucket {
+    fn digest(&self, scope: Scope) -> u64 {
+        match scope {
+            Scope::All => self.digest,
+            Scope::Common => self.digest ^ self.personal_digest,
+        }
+    }
+
+    fn toggle(&mut self, key: &str, hash: u64) {
+        self.digest ^= hash;
+        self.personal_digest ^= Kind::of(key).map_or(0, |_| hash);
+    }
 }
 
 impl Table {
@@ -35,16 +61,16 @@ impl Table {
         self.len
     }
 
-    pub(super) fn digest(&self) -> u64 {
-        self.buckets.values().fold(0, |digest, bucket| digest ^ bucket.digest)
+    pub(super) fn digest(&self, scope: Scope) -> u64 {
+        self.buckets.values().fold(0, |digest, bucket| digest ^ bucket.digest(scope))
     }
 
-    pub(super) fn bucket_digest(&self, bucket: u8) -> u64 {
-        self.buckets.get(&bucket).map_or(0, |bucket| bucket.digest)
+    pub(super) fn bucket_digest(&self, scope: Scope, bucket: u8) -> u64 {
+        self.buckets.get(&bucket).map_or(0, |bucket| bucket.digest(scope))
     }
 
-    pub(super) fn bucket_digests(&self) -> Vec<u64> {
-        (0..=u8::MAX).map(|bucket| self.bucket_digest(bucket)).collect()
+    pub(super) fn bucket_digests(&self, scope: Scope) -> Vec<u64> {
+        (0..=u8::MAX).map(|bucket| self.bucket_digest(scope, bucket)).collect()
     }
 
     pub(super) fn has(&self, key: &str) -> bool {
@@ -66,29 +92,50 @@ impl Table {
         let new = hash(&setting.signed_bytes());
         let old = bucket.settings.insert(setting.key.clone(), (new, setting.clone()));
         self.len += usize::from(old.is_none());
-        bucket.digest ^= new ^ old.map_or(0, |(old, _)| old);
+        bucket.toggle(&setting.key, new ^ old.map_or(0, |(old, _)| old));
         setting
     }
 
+    /// Forgets a key, which is no removal that other nodes learn of.
+    pub(super) fn forget(&mut self, key: &str) -> Option<Setting> {
+        let bucket = self.buckets.get_mut(&bucket_of(key))?;
+        let (hash, setting) = bucket.settings.remove(key)?;
+        bucket.toggle(key, hash);
+        self.len -= 1;
+        Some(setting)
+    }
+
+    /// The hash of a key's setting, or 0.
+    pub(super) fn hash_of(&self, key: &str) -> u64 {
+        let entry = self.buckets.get(&bucket_of(key)).and_then(|bucket| bucket.settings.get(key));
+        entry.map_or(0, |(hash, _)| *hash)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Setting> {
+        self.buckets.values().flat_map(|bucket| bucket.settings.values()).map(|(_, it)| it)
+    }
+
     /// The hashes of a bucket's settings whose keys follow `after`.
-    pub(super) fn hashes(&self, bucket: u8, after: &str) -> Vec<u64> {
-        self.following(bucket, after).map(|(hash, _)| *hash).collect()
+    pub(super) fn hashes(&self, scope: Scope, bucket: u8, after: &str) -> Vec<u64> {
+        self.following(scope, bucket, after).map(|(hash, _)| *hash).collect()
     }
 
     /// The next settings whose hashes are not in `has`, and whether there are more.
     pub(super) fn page(
         &self,
+        scope: Scope,
         bucket: u8,
         after: &str,
         has: &BTreeSet<u64>,
     ) -> (Vec<Setting>, bool) {
         let (mut page, mut bytes) = (Vec::new(), 0);
-        for (_, setting) in self.following(bucket, after).filter(|(hash, _)| !has.contains(hash)) {
+        for (_, setting) in
+            self.following(scope, bucket, after).filter(|(hash, _)| !has.contains(hash))
+        {
             if bytes >= PAGE_BYTES {
                 return (page, true);
             }
-            bytes += setting.key.len() + setting.certificates.len() + setting.signature.len();
-            bytes += setting.value.as_ref().map_or(0, Bytes::len);
+            bytes += setting.bytes();
             page.push(setting.clone());
         }
         (page, false)
@@ -100,12 +147,15 @@ impl Table {
 
     fn following<'a>(
         &'a self,
+        scope: Scope,
         bucket: u8,
         after: &str,
     ) -> impl Iterator<Item = &'a (u64, Setting)> + use<'a> {
         let keys = (Bound::Excluded(after), Bound::Unbounded);
         let range = self.buckets.get(&bucket).map(|bucket| bucket.settings.range::<str, _>(keys));
-        range.into_iter().flatten().map(|(_, entry)| entry)
+        let all = range.into_iter().flatten();
+        all.filter(move |(key, _)| scope == Scope::All || Kind::of(key).is_none())
+            .map(|(_, entry)| entry)
     }
 }
 
@@ -114,6 +164,6 @@ fn bucket_of(key: &str) -> u8 {
 }
 
 /// FNV-1a with the finaliser of SplitMix64. Nodes compare these hashes, so it must never change.
-fn hash(bytes: &[u8]) -> u64 {
+pub(super) fn hash(bytes: &[u8]) -> u64 {
     avalanche(fnv1a(bytes.iter().copied()))
 }

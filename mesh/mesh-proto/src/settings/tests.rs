@@ -5,7 +5,7 @@ use crate::effects::LinkState;
 use crate::output::Output;
 
 /// Accepts the settings of the node `issuer` only.
-struct OneIssuer;
+pub(super) struct OneIssuer;
 
 impl Authority for OneIssuer {
     fn verify(&self, setting: &Setting) -> Result<(), String> {
@@ -13,7 +13,7 @@ impl Authority for OneIssuer {
     }
 }
 
-fn setting(issuer: &str, key: &str, stamp: u64, value: Option<&'static str>) -> Setting {
+pub(super) fn setting(issuer: &str, key: &str, stamp: u64, value: Option<&'static str>) -> Setting {
     Setting {
         key: key.to_owned(),
         stamp,
@@ -50,7 +50,10 @@ fn replicas_converge_over_many_pages_and_a_removal_wins() {
     let many = (0..5_000).map(|number| setting("issuer", &format!("k{number}"), 5, Some("v")));
     let other = vec![setting("issuer", "k1", 5, None), setting("issuer", "k2", 4, Some("old"))];
     let [mut one, other] = exchanged([many.collect(), other]);
-    assert_eq!((other.table.len(), other.table.digest()), (5_000, one.table.digest()));
+    assert_eq!(
+        (other.table.len(), other.table.digest(Scope::All)),
+        (5_000, one.table.digest(Scope::All))
+    );
     assert_eq!(one.poll_changed(), Some(setting("issuer", "k1", 5, None)));
     assert_eq!(one.poll_changed(), None);
 }

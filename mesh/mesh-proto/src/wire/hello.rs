@@ -68,6 +68,8 @@ impl Features {
     pub(crate) const NEW_DISK: Self = Self(16);
     /// It is a [leaf](crate::leaves) if it is a unit, and otherwise serves leaves.
     pub(crate) const LEAVES: Self = Self(32);
+    /// It gets [personal settings](crate::settings::personal) on demand.
+    pub(crate) const ON_DEMAND: Self = Self(64);
 
     pub(crate) fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0

@@ -15,6 +15,7 @@ const ABSENT_ROUTES: u8 = 50;
 const ROSTER: u8 = 51;
 pub(super) const ROUTED: u8 = 52;
 const LEAF: u8 = 53;
+const PERSONAL: u8 = 54;
 
 /// A step of the exchange in `core/new_disk.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +47,8 @@ pub(crate) enum LinkFrame<B = Bytes> {
     Routed(Routed),
     /// From the hub of a leaf to that of its server, or back.
     Leaf(B),
+    /// The exchange of [personal settings](crate::settings::personal).
+    Personal(B),
     /// A frame of the [`Channel`](crate::Channel) with this number.
     Channel {
         number: u8,
@@ -63,6 +66,7 @@ impl<B: AsRef<[u8]>> LinkFrame<B> {
             Self::WallClock(body) => (&[WALL_CLOCK], body),
             Self::Warnings(body) => (&[WARNINGS], body),
             Self::Leaf(body) => (&[LEAF], body),
+            Self::Personal(body) => (&[PERSONAL], body),
             Self::Grant(body) => (&[GRANT], body),
             Self::AbsentRoutes(body) => (&[ABSENT_ROUTES], body),
             Self::Channel { number, body } => (&[CHANNEL, *number], body),
@@ -85,6 +89,7 @@ impl LinkFrame {
             [ROSTER, ..] => Some(Self::Roster(decode(ROSTER, &bytes[1..])?)),
             [ROUTED, ..] => Some(Self::Routed(decode(ROUTED, &bytes[1..])?)),
             [LEAF, ..] => Some(Self::Leaf(bytes.slice(1..))),
+            [PERSONAL, ..] => Some(Self::Personal(bytes.slice(1..))),
             [GRANT, ..] => Some(Self::Grant(bytes.slice(1..))),
             [CHANNEL, number, ..] => Some(Self::Channel { number, body: bytes.slice(2..) }),
             _ => Frame::decode(bytes)?.map(Self::Released),

@@ -108,6 +108,9 @@ impl Hub {
             // Nobody else changes them.
             (state.settings, *issuers) = (Freshness::Current, Vec::new());
         }
+        if state.settings != Freshness::Behind {
+            core.note_settings_whole();
+        }
         if *state != before {
             *shared.catch_up.write() = *state;
             self.components.things.review_members();

@@ -40,6 +40,12 @@ impl Hub {
             .inspect(|setting| self.components.handle_setting(setting, &self.shared))
     }
 
+    /// The next change in what this leaf knows of users and their rules.
+    #[doc(hidden)]
+    pub fn poll_copy(&mut self) -> Option<verge_model::internal::personal::CopyEvent> {
+        self.core.poll_copy()
+    }
+
     /// Makes a call, and carries out its effects.
     pub(super) fn with_components(
         &mut self,

@@ -81,6 +81,12 @@ impl Hub {
                 server.changed.entry(node).or_default().insert(message.topic.clone());
             }
         }
+        for topic in shared.retained.take_changes() {
+            let Ok(name) = TopicName::try_from(topic) else { continue };
+            for leaf in server.pins.leaves_of(name.as_str()) {
+                server.changed.entry(leaf).or_default().insert(name.clone());
+            }
+        }
         while let Some((node, topics)) = server.changed.pop_first() {
             let topics = topics.iter().map(TopicName::as_str).filter(|_| core.is_leaf(node));
             let keys =
@@ -107,12 +113,13 @@ impl Hub {
             PAGE,
             |_| true,
         );
+        let is_pinned = matches!(&self.part, Part::Server(it) if it.pins.has(leaf, &listed.filter));
         for message in page.messages {
             let topic = message.topic.as_str();
             let value = self.shared.retained.get(topic).filter(|value| value.is_shared(topic));
-            if value
-                .is_some_and(|value| self.planner.nodes_wanting(&message, &value).contains(&leaf))
-            {
+            if value.is_some_and(|value| {
+                is_pinned || self.planner.nodes_wanting(&message, &value).contains(&leaf)
+            }) {
                 self.add_to(answer, topic.into(), listed.wants_values);
             }
             if answer.cost >= FETCH_BYTES {

@@ -14,7 +14,7 @@ use super::Hub;
 use crate::debts;
 use crate::leaves::fetches::Fetches;
 use crate::leaves::frame::Fetch;
-use crate::leaves::{Advice, Advised, Advisor, LeafFrame, LeafGroups, Onward};
+use crate::leaves::{Advice, Advised, Advisor, LeafFrame, LeafGroups, Onward, Pins};
 use crate::mail::{HubAction, ToShard};
 use crate::planner::Plan;
 use crate::shard::api::{Mail, SessionNo, ShardIndex};
@@ -51,6 +51,7 @@ struct Fence {
 pub(super) struct Server {
     groups: LeafGroups,
     advisor: Advisor,
+    pub(super) pins: Pins,
     /// Each leaf's request that waits for its routes.
     pub(super) fetches: BTreeMap<NodeKey, Fetch>,
     /// This turn's retained topics that each node is told of if it is a leaf.
@@ -65,7 +66,9 @@ impl Part {
             (false, _) => return Self::Peer,
             (true, true) => {
                 // Sessions that ended with the process may have left copies.
-                let (fetches, unrouted) = (Fetches::restore(core.own_routes()), vec!["#".into()]);
+                let pinned = shared.leaves.pinned().iter().map(|filter| &**filter);
+                let fetches = Fetches::restore(core.own_routes().chain(pinned));
+                let unrouted = vec!["#".into()];
                 Self::Leaf(Box::new(Leaf { fetches, unrouted, ..Leaf::default() }))
             }
             (true, false) => Self::Server(Box::default()),
@@ -204,6 +207,12 @@ impl Hub {
             }
             Ok(LeafFrame::Fetched(answer)) => self.take_fetched(peer, &answer, now),
             Ok(LeafFrame::Changed(keys)) => self.take_keys(peer, &keys),
+            Ok(LeafFrame::Pinned(filters)) => {
+                if let Part::Server(server) = &mut self.part {
+                    server.pins.set(peer, filters);
+                    self.shared.retained.note_changes(!server.pins.is_empty());
+                }
+            }
             Err(_) => self.shared.counters.bad_frame(1),
         }
     }
@@ -215,6 +224,7 @@ impl Hub {
             Part::Server(server) => {
                 server.advisor.link_down(peer);
                 server.fetches.remove(&peer);
+                server.pins.set(peer, Vec::new());
             }
             Part::Leaf(leaf) => {
                 let is_server = self.core.info(peer).is_some_and(|info| info.serves_clients());
@@ -222,7 +232,16 @@ impl Hub {
                     && self.core.keeps_link_to(peer)
                     && self.core.is_linked(peer, LinkKind::Fast)
                 {
-                    true => leaf.fetches.link_up(peer),
+                    true => {
+                        leaf.fetches.link_up(peer);
+                        let pinned = self.shared.leaves.pinned();
+                        if !pinned.is_empty() {
+                            self.core.send_leaf_frame(
+                                peer,
+                                &LeafFrame::Pinned(pinned.to_vec()).encode(),
+                            );
+                        }
+                    }
                     false => leaf.fetches.link_down(peer),
                 }
                 for advice in leaf.advised.given_by(peer) {

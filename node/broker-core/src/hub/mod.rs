@@ -252,6 +252,7 @@ impl Hub {
             ToHub::Fence { shard, ticket } => self.ask_fence(shard, ticket),
             ToHub::Beginnings { server, sessions } => self.core.tell_beginnings(server, &sessions),
             ToHub::Subscribed { session, filters } => self.part.note_subscribed(session, &filters),
+            ToHub::WantSettings(keys) => self.core.want_settings(&keys),
             ToHub::Inspect(ask) => ask(self),
             ToHub::Send(to, channel, frame) => self.core.send_on(to, channel, &frame),
         }

@@ -18,6 +18,8 @@ pub(crate) enum LeafFrame {
     Fetched(Fetched),
     /// Retained values that concern the leaf, and that it may not be sent as messages.
     Changed(Vec<Key>),
+    /// The leaf's [pins](super::pins), before its first request on a link.
+    Pinned(Vec<Arc<str>>),
 }
 
 /// Which retained value of a topic the sender has, if any.

@@ -18,6 +18,7 @@ pub(crate) mod frame;
 mod groups;
 mod interest;
 mod names;
+mod pins;
 mod trailers;
 
 use std::sync::{Arc, OnceLock};
@@ -29,6 +30,7 @@ pub(crate) use self::advice::{Advice, Advised, Advisor};
 pub(crate) use self::frame::LeafFrame;
 pub(crate) use self::groups::LeafGroups;
 pub(crate) use self::names::{Lineage, Served, SessionNames};
+pub(crate) use self::pins::Pins;
 pub(crate) use self::trailers::{Onward, Upward};
 use crate::shared::NodeShared;
 
@@ -43,6 +45,8 @@ enum Part {
 pub(crate) struct Leaves {
     part: OnceLock<Part>,
     pub(crate) names: SessionNames,
+    /// The filters that this leaf has [pinned](pins).
+    pinned: OnceLock<Vec<Arc<str>>>,
     /// The peers that serve clients and are no leaves.
     pub(crate) servers: RwLock<Arc<[NodeKey]>>,
 }
@@ -52,6 +56,10 @@ impl Leaves {
     #[inline]
     pub(crate) fn are_used(&self) -> bool {
         self.part.get().is_some()
+    }
+
+    pub(crate) fn pinned(&self) -> &[Arc<str>] {
+        self.pinned.get().map_or(&[], Vec::as_slice)
     }
 
     #[inline]
@@ -69,6 +77,14 @@ impl NodeShared {
         if self.leaves.part.set(part).is_ok() && part == Part::Leaf {
             self.router.send_all_upward();
             self.places.assume_strangers_near();
+            self.retained.limit_copies_apart(self.node);
         }
+    }
+
+    /// Makes a leaf keep the retained values of these filters. Call it before the hub is made.
+    #[doc(hidden)]
+    pub fn pin_retained(&self, filters: Vec<String>) {
+        let filters = filters.into_iter().take(pins::PINNED_FILTERS_MAX);
+        self.leaves.pinned.get_or_init(|| filters.map(Into::into).collect());
     }
 }

@@ -1,9 +1,10 @@
 //! What [leaves](crate::leaves::fetches) and their servers need of retained values.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use verge_mesh_proto::crdt::retained::{SentValue, Version};
-use verge_model::{Hlc, Millis, Reach};
+use verge_model::{Hlc, Millis, NodeKey, Reach};
 use verge_mqtt_proto::message::Message;
 use verge_storage::record::{Record as _, RetainedRecord};
 
@@ -50,6 +51,26 @@ impl Retained {
         goes
     }
 
+    /// Gives a leaf's copies limits of their own, so that they take no room from its clients' values. Call it
+    /// before any value is set.
+    pub(crate) fn limit_copies_apart(&self, leaf: NodeKey) {
+        self.store.write().leaf = Some(leaf);
+    }
+
+    /// Says whether [`Self::take_changes`] is wanted.
+    pub(crate) fn note_changes(&self, is_wanted: bool) {
+        let changed = &mut self.store.write().changed;
+        *changed = is_wanted.then(|| changed.take().unwrap_or_default());
+    }
+
+    /// The topics that were set since the last call, if any node of the region may ask for them.
+    pub(crate) fn take_changes(&self) -> BTreeSet<Box<str>> {
+        if self.store.read().changed.as_ref().is_none_or(BTreeSet::is_empty) {
+            return BTreeSet::new();
+        }
+        self.store.write().changed.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
     /// The messages that were replaced from another node or place since the last call.
     pub(crate) fn take_replaced(&self) -> Vec<RetainedValue> {
         if self.store.read().replaced.as_ref().is_some_and(Vec::is_empty) {
@@ -86,7 +107,7 @@ impl Retained {
 
 #[cfg(test)]
 mod tests {
-    use verge_model::{Class, Extent, MessageId, NodeKey, Now};
+    use verge_model::{Class, Extent, MessageId, Now};
     use verge_storage::record::MessageRecord;
 
     use super::*;
@@ -119,6 +140,22 @@ mod tests {
         };
         assert_eq!([49, 51].map(|at| wins(message(2, 1, 7), at)), [false, true]);
         assert_eq!([4, 5, 6].map(|seq| wins(message(1, seq, 7), 49)), [false, false, true]);
+    }
+
+    #[test]
+    fn a_leafs_copies_and_own_values_take_no_room_from_each_other() {
+        let limits = crate::retained::RetainedLimits { messages_max: 2, ..<_>::default() };
+        let retained = Retained::new(limits);
+        retained.limit_copies_apart(NodeKey(1));
+        let admits = |node, topic: &str| {
+            let mut message = message(node, 1, 1);
+            Arc::make_mut(&mut message).topic = Box::<str>::from(topic).try_into().unwrap();
+            retained.admit(&message, Extent::default()).is_ok()
+        };
+        assert_eq!(["a", "b", "c"].map(|topic| admits(2, topic)), [true, true, false]);
+        assert_eq!(["x", "y", "z"].map(|topic| admits(1, topic)), [true, true, false]);
+        retained.evict("a", |_| true);
+        assert_eq!([admits(1, "z"), admits(2, "c")], [false, true]);
     }
 
     #[test]

@@ -508,7 +508,7 @@ fn set_in_any_realm(
     topic: &TopicName,
     value: RetainedValue,
 ) -> Result<(), RetainedFull> {
-    if let Err(full) = check(limits, store, topic, value.message.as_deref()) {
+    if let Err(full) = check(limits, store, topic, &value) {
         store.refused += u64::from(value.message.is_some());
         return Err(full);
     }
@@ -520,8 +520,9 @@ fn check(
     limits: &RetainedLimits,
     store: &Store,
     topic: &TopicName,
-    message: Option<&Message>,
+    value: &RetainedValue,
 ) -> Result<(), RetainedFull> {
+    let message = value.message.as_deref();
     if is_own(topic.as_str()) {
         return Ok(());
     }
@@ -535,18 +536,22 @@ fn check(
         return Err(RetainedFull::Removals);
     }
     let Some(message) = message else { return Ok(()) };
-    let replaced = known.and_then(|known| known.message.as_ref());
-    if replaced.is_none() && store.message_count() >= limits.messages_max {
+    let used = store.usage_beside(value.node);
+    let is_beside = |known: &&RetainedValue| store.is_copy(known.node) == store.is_copy(value.node);
+    let replaced = known.filter(is_beside).and_then(|known| known.message.as_ref());
+    // A leaf's own message and a copy may replace each other beyond that, or the outdated one would stay.
+    let times = if known.is_some_and(|known| known.message.is_some()) { 2 } else { 1 };
+    if replaced.is_none() && used.messages >= limits.messages_max.saturating_mul(times) {
         return Err(RetainedFull::Messages { limit: limits.messages_max });
     }
     let freed = replaced.map_or(0, |message| message.queue_bytes());
     let more = message.queue_bytes().saturating_sub(freed);
-    if more > 0 && store.bytes() + more > limits.bytes_max {
+    if more > 0 && used.bytes + more > limits.bytes_max {
         return Err(RetainedFull::Bytes { limit: limits.bytes_max });
     }
     let memory = |message| memory_bytes(topic.as_str(), Some(message));
     let more = memory(message).saturating_sub(replaced.map_or(0, |old| memory(old)));
-    if more > 0 && store.message_memory + more > limits.message_memory_bytes_max {
+    if more > 0 && used.memory + more > limits.message_memory_bytes_max {
         return Err(RetainedFull::Bytes { limit: limits.message_memory_bytes_max });
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use verge_model::{Hlc, Millis, Principal, UnixMillis};
+use verge_model::{Hlc, Millis, NodeKey, Principal, UnixMillis};
 use verge_mqtt_proto::TopicName;
 use verge_mqtt_proto::message::Message;
 
@@ -55,9 +55,43 @@ pub(super) struct Store {
     index: Option<Box<Index>>,
     /// At a server of leaves, the messages that some leaf may still hold.
     pub(super) replaced: Option<Vec<RetainedValue>>,
+    /// At a server whose leaves have pins, the topics that were set.
+    pub(super) changed: Option<BTreeSet<Box<str>>>,
+    /// At a leaf, which limits its own messages and its copies apart.
+    pub(super) leaf: Option<NodeKey>,
+    /// What its copies take of the whole.
+    copies: Usage,
     pub(super) quotas: Arc<[RealmQuota]>,
     /// Messages by the realm of their publisher, if there are quotas.
     by_realm: BTreeMap<Box<str>, usize>,
+}
+
+/// What some messages take of each limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Usage {
+    pub(super) messages: usize,
+    pub(super) bytes: usize,
+    pub(super) memory: usize,
+}
+
+impl Usage {
+    fn of(topic: &str, value: &RetainedValue) -> Self {
+        value.message.as_deref().filter(|_| !is_own(topic)).map_or_else(Self::default, |message| {
+            Self {
+                messages: 1,
+                bytes: message.queue_bytes(),
+                memory: memory_bytes(topic, Some(message)),
+            }
+        })
+    }
+
+    fn combine(self, other: Self, by: fn(usize, usize) -> usize) -> Self {
+        Self {
+            messages: by(self.messages, other.messages),
+            bytes: by(self.bytes, other.bytes),
+            memory: by(self.memory, other.memory),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -159,6 +193,11 @@ impl Store {
             && (old.node != value.node || old.extent != value.extent)
         {
             replaced.push(old.clone());
+        }
+        if let Some(changed) = self.changed.as_mut().filter(|all| all.len() < REPLACED_MAX)
+            && value.is_shared(topic)
+        {
+            changed.insert(topic.into());
         }
         self.replace(topic, Slot::new(value, due));
     }
@@ -265,6 +304,35 @@ impl Store {
         self.slots.len() - self.tombstones.len() - self.own
     }
 
+    /// Whether a value of this node counts as a copy.
+    pub(super) fn is_copy(&self, node: NodeKey) -> bool {
+        self.leaf.is_some_and(|leaf| leaf != node)
+    }
+
+    /// What the messages take that share their limits with one of this node.
+    pub(super) fn usage_beside(&self, node: NodeKey) -> Usage {
+        let all = Usage {
+            messages: self.message_count(),
+            bytes: self.bytes,
+            memory: self.message_memory,
+        };
+        if self.is_copy(node) {
+            self.copies
+        } else {
+            all.combine(self.copies, usize::saturating_sub)
+        }
+    }
+
+    fn count_copies(&mut self, topic: &str, new: &RetainedValue) {
+        let of = |value: Option<&RetainedValue>| {
+            let copy = value.filter(|value| self.is_copy(value.node));
+            copy.map_or_else(Usage::default, |copy| Usage::of(topic, copy))
+        };
+        let (old, new) = (of(self.get(topic)), of(Some(new)));
+        self.copies =
+            self.copies.combine(new, usize::saturating_add).combine(old, usize::saturating_sub);
+    }
+
     pub(super) fn tombstone_count(&self) -> usize {
         self.tombstones.len()
     }
@@ -302,6 +370,9 @@ impl Store {
     fn replace(&mut self, topic: &str, slot: Slot) {
         if !self.quotas.is_empty() {
             self.count_realms(topic, slot.value.message.as_deref());
+        }
+        if self.leaf.is_some() {
+            self.count_copies(topic, &slot.value);
         }
         let is_own = is_own(topic);
         if let Some(old) = self.slots.get(topic) {

@@ -15,7 +15,7 @@ use verge_mesh::Links;
 use verge_mesh::pem::{self, Setting};
 use verge_mesh::revocation::{Lists, Revocation};
 use verge_runtime::clock::now_secs;
-use verge_runtime::files::{FileWatch, LOOK_EVERY};
+use verge_runtime::files::{FileWatch, Looks};
 
 /// Time for one download.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -184,7 +184,9 @@ impl Download {
 /// Reads the configured file when it changes, and reports lists that become stale.
 async fn watch_file(key: &'static str, subscriber: Arc<dyn Subscriber>) {
     let (mut watch, mut stale) = (None::<FileWatch>, 0);
+    let mut looks = Looks::default();
     loop {
+        looks.next().await;
         let (check, file) = subscriber.current().unzip();
         let file = file.flatten();
         // The file may have changed between its first reading and the start of the watch.
@@ -212,7 +214,6 @@ async fn watch_file(key: &'static str, subscriber: Arc<dyn Subscriber>) {
             tracing::warn!(key, issuers = stale, "a revocation list is past its nextUpdate");
             subscriber.changed();
         }
-        tokio::time::sleep(if watch.is_some() { LOOK_EVERY } else { 4 * LOOK_EVERY }).await;
     }
 }
 

@@ -242,6 +242,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 async fn answer(stream: Box<dyn Stream>, peer: SocketAddr, routes: Router) {
     let routes = TowerToHyperService::new(routes);
     let with_peer = service_fn(move |mut request: Request<Incoming>| {
+        verge_runtime::idle::note_input();
         request.extensions_mut().insert(peer);
         routes.call(request)
     });

@@ -13,6 +13,7 @@ use verge_config::load::MESH;
 use verge_mesh_proto::grants::Excess;
 use verge_model::{NodeId, Role};
 use verge_runtime::clock::wall;
+use verge_runtime::idle::Pace;
 
 use super::layer::{Layer, Wanted};
 use super::revisions::{History, Revision, is_live};
@@ -56,7 +57,7 @@ pub(super) async fn run(fleet: &Fleet, host: &dyn Host) {
         return fleet.set_state(ConfigState::Local, None);
     }
     end_trial(fleet, host).await;
-    let mut applied = None;
+    let (mut applied, mut looks) = (None, Pace::new(ASK_PERIOD));
     while !fleet.managed.is_restarting() {
         // An earlier revision may name the issuer whose later ones are refused.
         let is_behind = fleet.authority.refusal().is_some();
@@ -66,7 +67,6 @@ pub(super) async fn run(fleet: &Fleet, host: &dyn Host) {
                 applied = Some(Some(layer.clone()));
                 restart_in_turn((fleet, host), layer, history.epoch(), is_behind).await
             }
-            Ok(None) if history.head().is_none() => ASK_PERIOD,
             Ok(None) => Duration::MAX,
             Err(error) => {
                 fleet.set_state(ConfigState::Failed, Some(error.to_string()));
@@ -74,8 +74,12 @@ pub(super) async fn run(fleet: &Fleet, host: &dyn Host) {
             }
         };
         let pause = if report_failure(fleet, host).await { pause } else { ASK_PERIOD };
-        if timeout(pause, fleet.revised.notified()).await.is_ok() {
-            applied = None;
+        let has_no_revision = pause == Duration::MAX && history.head().is_none();
+        tokio::select! {
+            revised = timeout(pause, fleet.revised.notified()) => {
+                applied = applied.filter(|_| revised.is_err());
+            }
+            () = looks.tick(), if has_no_revision => {}
         }
     }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tokio::time::sleep;
 use verge_config::Config;
 use verge_mesh::pem::expiry::Expiry;
 use verge_mesh::pki::Lifetime;
@@ -12,7 +11,8 @@ use verge_mesh::{Links, MeshIdentity};
 use verge_mesh_proto::grants::Grant;
 use verge_model::Role;
 use verge_runtime::clock::{instant, now_secs};
-use verge_runtime::files::{FileWatch, LOOK_EVERY};
+use verge_runtime::files::{self, FileWatch, Looks};
+use verge_runtime::idle::{HEARTBEAT, Pace};
 
 use super::applicant::{self, Credentials, Proof, Request};
 use super::state::Enrolment;
@@ -41,7 +41,16 @@ const SECTIONS: [(&str, &str); 3] = [
 pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) {
     let (mut linked_at, mut next_at, mut pause) = (instant(), instant(), LOOK);
     let (mut refused_token, mut fetched, mut was_linked) = (None, Vec::new(), false);
+    let (mut looks, mut had_link) = (Pace::new(LOOK), false);
+    fleet
+        .started_with
+        .fleet
+        .join_token_file
+        .as_deref()
+        .into_iter()
+        .for_each(files::events::subscribe);
     loop {
+        looks.tick().await;
         let enrolment = fleet.managed.state.lock().enrolment.clone();
         let Some((enrolment, identity)) = enrolment.zip(fleet.authority.identity()) else { return };
         let Some(life) =
@@ -52,11 +61,13 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
         let is_refusing = fleet.authority.refusal().is_some();
         let is_new = fleet.managed.has_just_enrolled && !was_linked;
         let patience = if is_new { UNLINKED_MAX_NEW } else { UNLINKED_MAX };
-        if fleet.issuer.is_some() || !host.linked().is_empty() && !is_refusing {
+        let is_linked = fleet.issuer.is_some() || !host.linked().is_empty() && !is_refusing;
+        // The last look may be a heartbeat ago, but losing a link is input.
+        if std::mem::replace(&mut had_link, is_linked) || is_linked {
             (linked_at, was_linked) = (instant(), true);
         }
-        let token =
-            fleet.started_with.fleet.join_token_file.as_deref().and_then(|it| Token::read(it).ok());
+        let token_file = fleet.started_with.fleet.join_token_file.as_deref();
+        let token = token_file.and_then(|it| Token::read(it).ok());
         let token = token.filter(|it| {
             it.node == enrolment.node
                 && it.hash() != enrolment.token
@@ -93,7 +104,8 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
             pause = (pause * 2).min(tenth.clamp(8 * LOOK, RETRY_MAX));
             next_at = instant() + pause.mul_f64(0.75 + rand::random::<f64>() / 4.0);
         }
-        sleep(LOOK).await;
+        let soon = now_secs().saturating_add_unsigned(2 * HEARTBEAT.as_secs());
+        looks.stay_awake_if(is_due || !is_linked || soon >= life.at_percent(RENEW_AT_PERCENT));
     }
 }
 
@@ -178,7 +190,9 @@ fn needs_restart(one: &Grant, other: &Grant) -> bool {
 /// Reads a section's certificates and keys again when one of their files has changed.
 pub(super) async fn watch(fleet: &Fleet, host: &dyn Host) {
     let mut watches = [const { BTreeMap::new() }; SECTIONS.len()];
+    let mut looks = Looks::default();
     loop {
+        looks.next().await;
         let files = fleet.health.lock().certificate_files.clone();
         for (((section, trouble), files), watches) in
             SECTIONS.into_iter().zip(files).zip(&mut watches)
@@ -198,7 +212,6 @@ pub(super) async fn watch(fleet: &Fleet, host: &dyn Host) {
                 );
             }
         }
-        sleep(LOOK_EVERY).await;
     }
 }
 

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use axum::http::Method;
-use tokio::time::sleep;
 use verge_mesh_proto::grants::DRAINED_PREFIX;
+use verge_runtime::idle::Pace;
 use verge_storage::{LogBounds, LogKey};
 
 use super::routes::DRAINED_PATH;
@@ -56,10 +56,11 @@ impl Drain {
 
 /// Follows this node's backlog while it is draining.
 pub(super) async fn follow(fleet: &Fleet, host: &dyn Host) {
-    let mut drain = Drain::default();
+    let (mut drain, mut looks) = (Drain::default(), Pace::new(LOOK));
     loop {
-        sleep(LOOK).await;
+        looks.tick().await;
         let stamp = fleet.grants.draining().remove(fleet.node());
+        looks.stay_awake_if(stamp.is_some());
         let backlog = match stamp {
             Some(_) if !host.linked().is_empty() && !fleet.grants.has_draining_will() => {
                 host.backlog().await
@@ -73,8 +74,9 @@ pub(super) async fn follow(fleet: &Fleet, host: &dyn Host) {
 
 /// At an issuer, ends the draining of the nodes that are done.
 pub(super) async fn confirm(fleet: &Fleet, host: &dyn Host) {
+    let mut looks = Pace::new(LOOK);
     while fleet.issuers().contains(fleet.node()) {
-        sleep(LOOK).await;
+        looks.tick().await;
         for (node, stamp) in fleet.grants.draining() {
             if !host.linked().contains(&node) {
                 continue;

@@ -15,6 +15,24 @@ pub fn are_used() -> bool {
     std::env::var_os("VERGE_TEST_LEAVES").is_some()
 }
 
+/// What a leaf keeps although none of its clients needs it, for use behind a cut.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Pins {
+    /// The filters of retained values.
+    pub filters: Vec<String>,
+    /// The roles of built-in users.
+    pub roles: Vec<String>,
+}
+
+/// The pins of a test, which it separates by spaces.
+#[must_use]
+pub fn pins() -> Pins {
+    let list =
+        |name| std::env::var(name).unwrap_or_default().split_whitespace().map(Into::into).collect();
+    Pins { filters: list("VERGE_TEST_PINNED_FILTERS"), roles: list("VERGE_TEST_PINNED_ROLES") }
+}
+
 /// Lets a new link to or from a leaf keep only its NAT mapping while it is idle.
 pub fn quieten(core: &MeshCore, links: &Links, peer: NodeKey, kind: LinkKind) {
     if core.is_leaf(core.own().key()) {

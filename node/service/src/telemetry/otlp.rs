@@ -51,8 +51,9 @@ impl Exporter {
 
     /// Exports until its runtime ends. Spans that the collector does not take are dropped.
     pub async fn run(self) {
+        let mut exports = verge_runtime::idle::Pace::new(EXPORT_EVERY);
         loop {
-            tokio::time::sleep(EXPORT_EVERY).await;
+            exports.tick().await;
             let spans = self.spans.take();
             let count = spans.len() as u64;
             if count > 0

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 use verge_access::data;
 use verge_access::directory::ACL_PREFIX;
 use verge_access::policy::Source;
-use verge_service::admin::page::{Page, PageQuery};
+use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use crate::admin::settings::{Changed, Outcome, invalid};
 use crate::admin::{Body, Shared};
@@ -25,10 +25,14 @@ pub(super) struct Acl {
 #[utoipa::path(get, path = "/api/v1/acl", tag = "acl",
     params(PageQuery),
     responses((status = OK, body = Page<Acl>)))]
-pub(super) async fn list(State(admin): Shared, Query(page): Query<PageQuery>) -> Json<Page<Acl>> {
+pub(super) async fn list(
+    State(admin): Shared,
+    Query(page): Query<PageQuery>,
+) -> Result<Json<Page<Acl>>, ApiError> {
+    super::require_all(&admin)?;
     let all = admin.access.directory().acls().into_iter();
     let all = all.map(|(subject, rules)| Acl { subject: subject.to_string(), rules: json!(rules) });
-    Json(Page::of(all.collect(), page))
+    Ok(Json(Page::of(all.collect(), page)))
 }
 
 /// Set the rules of a subject

@@ -194,6 +194,9 @@ async fn authenticate(
     let name = attempt.username.as_deref();
     if let (Some(name), None, None) = (name, &attempt.password, named) {
         let mut login = attempt.login();
+        access.fetch_user(name).await.map_err(|cause| {
+            ApiError::new(axum::http::StatusCode::SERVICE_UNAVAILABLE, cause.to_string())
+        })?;
         if access.directory().user(name).is_some_and(|user| user.password.is_some()) {
             login.change_context(|context| context.name = NameSource::Builtin);
         }

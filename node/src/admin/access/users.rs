@@ -46,7 +46,8 @@ pub(super) async fn list(
     State(admin): Shared,
     Query(page): Query<PageQuery>,
     Query(query): Query<UserQuery>,
-) -> Json<Page<UserAnswer>> {
+) -> Result<Json<Page<UserAnswer>>, ApiError> {
+    super::require_all(&admin)?;
     let mut users = admin.access.directory().users();
     if let Some(part) = query.search.map(|it| it.to_lowercase()) {
         users.retain(|(name, user)| {
@@ -54,12 +55,12 @@ pub(super) async fn list(
                 || user.roles.iter().any(|it| it.to_lowercase() == part)
         });
     }
-    Json(Page::of(users, page).map(|(name, user)| UserAnswer {
+    Ok(Json(Page::of(users, page).map(|(name, user)| UserAnswer {
         user_id: name.to_string(),
         has_password: user.password.is_some(),
         is_superuser: user.is_superuser,
         roles: user.roles.clone(),
-    }))
+    })))
 }
 
 /// Add a user

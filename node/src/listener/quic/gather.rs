@@ -91,6 +91,9 @@ impl AsyncUdpSocket for Counted {
     ) -> Poll<io::Result<usize>> {
         let read = self.0.poll_recv(cx, bufs, meta);
         let count = if let Poll::Ready(Ok(count)) = read { count } else { 0 };
+        if count > 0 {
+            verge_runtime::idle::note_input();
+        }
         GATHERED.with_borrow_mut(|gathered| {
             gathered.has_more = false;
             for (buf, meta) in bufs.iter().zip(&meta[..count]) {

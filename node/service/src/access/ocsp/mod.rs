@@ -20,6 +20,7 @@ use verge_connect::web;
 use verge_mesh::Links;
 use verge_mesh::revocation::{Issued, Path, Refusal};
 use verge_runtime::clock::now_secs;
+use verge_runtime::idle::Pace;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::oid_registry::OID_PKIX_ACCESS_DESCRIPTOR_OCSP;
 
@@ -114,8 +115,9 @@ impl Ocsp {
 
     /// Renews the answers that connections depend on, and reports revocations. It never returns.
     pub async fn run(self: Arc<Self>, subscriber: Arc<dyn Subscriber>) {
+        let mut looks = Pace::new(LOOK_EVERY);
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            looks.tick().await;
             self.renew(&subscriber).await;
         }
     }
@@ -128,8 +130,9 @@ impl Ocsp {
     ) {
         let Some(url) = section.mesh_ocsp_url.clone() else { return };
         let this = Self::new(Some(url), false, &section);
+        let mut looks = Pace::new(LOOK_EVERY);
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            looks.tick().await;
             let (check, chains) = (links.revocation(), links.peer_chains());
             let watch = |chain: &Vec<CertificateDer<'_>>| {
                 this.watch(chain.first()?, &check.path(chain).ok()?)

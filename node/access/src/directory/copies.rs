@@ -1,0 +1,215 @@
+//! What a leaf knows of [personal settings](verge_model::internal::personal). Internal.
+//!
+//! A leaf cannot tell a missing entry from one that it has not fetched, and that one may deny. So no request
+//! is decided until all entries of its client are known.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+
+use verge_model::internal::personal::{CopyEvent, Group, Kind, Lease, SETTING_KEY_BYTES_MAX};
+
+use super::{Directory, User, from_json};
+use crate::Credential;
+use crate::policy::{Policy, Question, Source};
+
+/// What a policy asks for a client whose entries are not known.
+pub const QUESTION: Question = Question { source: u64::MAX, request: None };
+
+#[derive(Debug, Default)]
+pub(super) struct Copies {
+    leases: BTreeMap<String, Weak<Lease>>,
+    complete: BTreeSet<Kind>,
+    is_served: bool,
+}
+
+/// Keeps a client's entries at the leaf, as a part of its login.
+#[derive(Debug, Default)]
+pub struct Leases(Vec<Arc<Lease>>);
+
+impl Leases {
+    /// The client was admitted, so its entries are worth keeping after it has left.
+    pub fn note_use(&self) {
+        let Self(leases) = self;
+        leases.iter().for_each(|lease| lease.note_use());
+    }
+}
+
+impl Credential for Leases {
+    fn withdrawn(&self) -> Option<&'static str> {
+        None
+    }
+}
+
+/// The entries that are needed for something.
+#[derive(Debug, Clone, Copy)]
+pub enum Need<'a> {
+    /// To check a user's password.
+    Password(&'a str),
+    /// To give a client its roles, and with `has_rules` to ask its rules.
+    Requests { name: Option<&'a str>, client_id: &'a str, has_rules: bool },
+}
+
+/// The groups of a personal setting.
+#[must_use]
+pub fn groups_of(kind: Kind, value: &[u8]) -> Vec<Group> {
+    let user: User =
+        if kind == Kind::User { from_json(value).unwrap_or_default() } else { User::default() };
+    let of_kind = user.password.is_none().then_some(Group::Kind(kind));
+    of_kind.into_iter().chain(user.roles.into_iter().map(Group::Role)).collect()
+}
+
+impl Directory {
+    /// From now on only the personal entries that [`Self::take_copy`] has named are known.
+    pub fn hold_only_copies(&self) {
+        self.inner.write().copies.get_or_insert_default();
+    }
+
+    #[must_use]
+    pub fn holds_only_copies(&self) -> bool {
+        self.inner.read().copies.is_some()
+    }
+
+    /// Whether this is a leaf that can ask no server.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        self.inner.read().copies.as_ref().is_some_and(|copies| !copies.is_served)
+    }
+
+    /// Returns whether connected clients have to be reviewed.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    pub fn take_copy(&self, event: CopyEvent) -> Result<bool, String> {
+        let change = |change: &mut dyn FnMut(&mut Copies) -> bool| {
+            self.inner.write().copies.as_mut().is_some_and(change)
+        };
+        match event {
+            CopyEvent::Known { key, value, lease } => {
+                // The entry must be in force before it counts as known.
+                let applied = self.apply(&key, value.as_deref());
+                let is_change = change(&mut |copies| {
+                    let is_of_complete =
+                        Kind::of(&key).is_some_and(|(kind, _)| copies.complete.contains(&kind));
+                    let was_known = copies.leases.insert(key.clone(), lease.clone()).is_some();
+                    was_known
+                        || is_of_complete && value.as_deref().is_some_and(|it| is_of_kind(&key, it))
+                });
+                applied.map(|()| is_change)
+            }
+            CopyEvent::Dropped(key) => {
+                change(&mut |copies| copies.leases.remove(&key).is_some());
+                // A decision may be cached for a client without a lease, and no change would end it now.
+                self.apply(&key, None).map(|()| true)
+            }
+            CopyEvent::Complete(kind, true) => Ok(change(&mut |it| it.complete.insert(kind))),
+            CopyEvent::Complete(kind, false) => Ok(change(&mut |it| it.complete.remove(&kind))),
+            CopyEvent::Served(is_served) => {
+                self.inner.write().copies.iter_mut().for_each(|it| it.is_served = is_served);
+                Ok(false)
+            }
+        }
+    }
+
+    /// Takes leases of the entries for a need.
+    ///
+    /// # Errors
+    /// The keys that are not known.
+    pub fn lease(&self, need: Need<'_>) -> Result<Leases, Vec<String>> {
+        let inner = self.inner.read();
+        let Some(copies) = &inner.copies else { return Ok(Leases::default()) };
+        let (mut leases, mut missing) = (Vec::new(), Vec::new());
+        for (kind, name) in need.entries() {
+            let key = kind.key(name);
+            // Users with a password are not among those of a complete kind.
+            let is_covered = copies.complete.contains(&kind) && !matches!(need, Need::Password(_));
+            match copies.leases.get(&key).and_then(Weak::upgrade) {
+                Some(lease) => leases.push(lease),
+                None if is_covered || key.len() > SETTING_KEY_BYTES_MAX => {}
+                None => missing.push(key),
+            }
+        }
+        if missing.is_empty() { Ok(Leases(leases)) } else { Err(missing) }
+    }
+}
+
+fn is_of_kind(key: &str, value: &[u8]) -> bool {
+    Kind::of(key).is_some_and(|(kind, _)| groups_of(kind, value).contains(&Group::Kind(kind)))
+}
+
+impl<'a> Need<'a> {
+    fn entries(self) -> impl Iterator<Item = (Kind, &'a str)> {
+        let names = match self {
+            Self::Password(name) => [Some(name), None, None],
+            Self::Requests { name, has_rules: false, .. } => [name, None, None],
+            Self::Requests { name, client_id, has_rules: true } => [name, name, Some(client_id)],
+        };
+        let named = Kind::ALL.into_iter().zip(names).filter_map(|(kind, name)| Some((kind, name?)));
+        named.filter(|(_, name)| !name.is_empty())
+    }
+}
+
+impl Policy {
+    /// What this policy needs to decide the requests of a client.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn need_of<'a>(&self, name: Option<&'a str>, client_id: &'a str) -> Need<'a> {
+        let has_rules = self.sources.iter().any(|source| matches!(source, Source::Builtin));
+        Need::Requests { name, client_id, has_rules }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::{Answer, Answers};
+    use crate::{Action, Client, Decision, Permission, Request};
+
+    fn leaf() -> Policy {
+        let policy = Policy {
+            sources: vec![Source::Builtin],
+            no_match: Some(Permission::Allow),
+            ..Policy::default()
+        };
+        policy.directory.hold_only_copies();
+        for kind in [Kind::User, Kind::ClientRules] {
+            policy.directory.take_copy(CopyEvent::Complete(kind, true)).unwrap();
+        }
+        policy
+    }
+
+    #[test]
+    fn security_nothing_is_allowed_while_a_rule_that_may_deny_it_is_not_known() {
+        let (policy, client) = (leaf(), Client::named("c", "u"));
+        let request = Request { action: Action::Publish, topic: "t", qos: 0, retain: false };
+        let failed = Answers::from([(QUESTION, Answer::Failed)]);
+        assert_eq!(policy.decide(&client, &request, None), Decision::Ask(QUESTION));
+        assert!(matches!(
+            policy.decide(&client, &request, Some(&failed)),
+            Decision::Unavailable(_)
+        ));
+
+        let (lease, rule) =
+            (Arc::default(), r#"[{"permission": "deny", "action": "all", "topic": "t"}]"#);
+        let known = CopyEvent::Known {
+            key: "acl/users/u".into(),
+            value: Some(rule.into()),
+            lease: Arc::downgrade(&lease),
+        };
+        assert_eq!(
+            [known.clone(), known].map(|it| policy.directory.take_copy(it)),
+            [Ok(false), Ok(true)]
+        );
+        assert!(matches!(
+            policy.decide(&client, &request, None),
+            Decision::Decided(Permission::Deny, _)
+        ));
+        drop(lease);
+        assert_eq!(policy.decide(&client, &request, None), Decision::Ask(QUESTION));
+    }
+
+    #[test]
+    fn a_password_is_never_known_to_be_absent_without_asking() {
+        assert_eq!(leaf().directory.lease(Need::Password("u")).unwrap_err(), ["user/u"]);
+        assert!(Directory::default().lease(Need::Password("u")).is_ok());
+    }
+}
