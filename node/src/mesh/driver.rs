@@ -5,6 +5,7 @@
 
 mod send;
 mod store;
+mod wake;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
@@ -17,7 +18,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Sleep;
 use verge_broker_core::hub::{Hub, HubOutput};
-use verge_broker_core::internal::{HubAction, ToHub};
+use verge_broker_core::internal::HubAction;
 use verge_broker_core::shard::api::Ticket;
 use verge_broker_core::shared::NodeShared;
 use verge_mesh::{LinkEvent, LinkEvents, LinkKind, LinkStats, Links};
@@ -290,21 +291,6 @@ impl Driver {
         }
         if self.tidy_due <= now.mono {
             self.tidy_retained(now);
-        }
-    }
-
-    /// What other threads ask or repeat periodically is none, or they would keep each other awake.
-    fn is_input(&self, woken: &Woken) -> bool {
-        let is_routine = |piece: &HubPiece| match piece {
-            Piece::Own(mail) => matches!(mail, ToHub::Inspect(_)),
-            Piece::Released(item) => {
-                matches!(item, HubItem::Serve(service) if *service == self.hub.core().service())
-            }
-        };
-        match woken {
-            Woken::Time => false,
-            Woken::Mail => !self.done.is_empty() || !self.mail.iter().all(is_routine),
-            Woken::Addresses(_) | Woken::Link(_) | Woken::Rows(_) => true,
         }
     }
 
@@ -585,18 +571,5 @@ impl Driver {
             .with_custody(core.held_for_peers());
         view.buddy = self.hub.copies();
         self.view.store(Arc::new(view));
-    }
-
-    fn next_due(&self) -> Millis {
-        let blocked = !self.commits.is_empty() || self.to_shards.waiting() > 0;
-        let retry = blocked.then(|| self.clock.now().mono + RETRY);
-        let silence = self.silence.poll_timeout();
-        let (core, own) = (self.hub.core(), self.view_due.min(self.tidy_due));
-        let mut timers = self.hub.poll_timeout().min(own);
-        // SWIM needs exact timers, and never leaves a node without input anyway.
-        if self.links.is_none() || core.is_leaf(core.own().key()) {
-            timers = self.slack.defer(timers);
-        }
-        [self.uplink.poll_timeout(), silence, retry].into_iter().flatten().fold(timers, Millis::min)
     }
 }

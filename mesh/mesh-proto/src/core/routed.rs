@@ -1,7 +1,7 @@
 //! Carries frames about sessions between nodes that have no link, through the servers of [leaves](crate::leaves).
 //!
 //! There is no handshake, so a handover between two leaves takes no round trip more than over a link. Servers
-//! vouch for the sender, as they do for the messages that they route.
+//! are trusted to name the sender, as they are for the messages that they route.
 
 use bytes::Bytes;
 use verge_model::{NodeKey, Now, Role};

@@ -209,7 +209,7 @@ impl Hub {
             Part::Server(server) if self.core.is_leaf(from) && order() != Ordering::Equal => {
                 server.changed.entry(from).or_default().insert(topic.clone());
             }
-            // The sender may not have known of a route. Only a server of this region makes up for that when
+            // The sender may not have known of a route. Only a server of this region backfills it when
             // it answers the leaf, and it lists no removals.
             Part::Server(_)
                 if !self.shared.places.in_region(from)
