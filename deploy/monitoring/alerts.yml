@@ -198,7 +198,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanize }} messages wait at {{ $labels.instance }} until it has met its mesh."
+          summary: "{{ $value | humanize }} messages wait at {{ $labels.instance }} until it reaches its mesh."
 
       # Many nodes report the same cause of the next three, so each fires once for all of them.
       - alert: VergeDecommissionNear

@@ -106,6 +106,8 @@ pub(crate) enum Family {
     News,
     /// The same, while they roam.
     NewsRoaming,
+    /// They subscribe while the publisher's node is cut off, and that node crashes before the cut heals.
+    NewsRestart,
     /// Publishers roam while they send without a pause, on paths that are long, lose packets and stand
     /// still for moments.
     Talkers,
@@ -298,6 +300,9 @@ pub(crate) const SPILLS: u64 = 29_000_000_000;
 /// The first seed of overlapping faults with `strict` replicas in two regions.
 pub(crate) const STRICT_BORDERS: u64 = 30_000_000_000;
 
+/// The first seed in which a cut-off node restarts before it hears of new subscriptions.
+pub(crate) const RESTARTS: u64 = 31_000_000_000;
+
 impl Family {
     pub(crate) const OVERLAPS: [Self; 4] =
         [Self::Overlap, Self::OverlapStrict, Self::OverlapAbroad, Self::OverlapAbroadStrict];
@@ -484,6 +489,7 @@ impl Family {
     /// The families that the seeds near this one take in turn.
     pub(crate) fn around(seed: u64) -> &'static [Self] {
         match seed % TOPOLOGY_SEEDS {
+            RESTARTS.. => &[Self::NewsRestart],
             STRICT_BORDERS.. => &Self::OVERLAPS[3..],
             OVERLAPS.. => &Self::OVERLAPS[..3],
             SKEWS.. => &Self::SKEWED[..],

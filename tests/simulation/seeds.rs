@@ -5,8 +5,9 @@ use std::ops::Range;
 
 use crate::family::{
     ABSENCES, BLACKOUTS, BORDERS, BROWNOUTS, BUSIER, BUSY, COPIES, COUNTRY, FETCHED, Family,
-    GRIDLOCKS, HASTY, JAMS, LEAVERS, NEWS, ORDER, OUTAGES, OVERLAPS, REACH, READERS, RUSH, SENT,
-    SIGNS, SKEWS, SLOW, SPILLS, STORMS, STRANDED, STRICT_BORDERS, TAKEOVERS, WHIMS, WIDE,
+    GRIDLOCKS, HASTY, JAMS, LEAVERS, NEWS, ORDER, OUTAGES, OVERLAPS, REACH, READERS, RESTARTS,
+    RUSH, SENT, SIGNS, SKEWS, SLOW, SPILLS, STORMS, STRANDED, STRICT_BORDERS, TAKEOVERS, WHIMS,
+    WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -144,6 +145,11 @@ fn every_node_has_the_last_retained_message() {
 #[test]
 fn what_is_subscribed_to_behind_a_cut_is_made_up_for() {
     holds_unasked(seeds(NEWS, SEEDS_OF_NEWS));
+}
+
+#[test]
+fn a_cut_off_node_backfills_after_a_restart() {
+    holds_unasked(seeds(RESTARTS, SEEDS_OF_NEWS / 2));
 }
 
 #[test]

@@ -39,7 +39,7 @@ impl Maker {
         }
     }
 
-    /// Vehicles subscribe to news of their own and to those for all, while nodes cannot tell each other.
+    /// Vehicles subscribe to news of their own and to those for all, in the time of the trouble.
     fn news(&mut self) {
         for client in self.vehicles.clone() {
             let own = format!("news/{}", self.plan.clients[client].name);
@@ -53,12 +53,29 @@ impl Maker {
                 }
             }
         }
+    }
+
+    fn news_amid_cuts(&mut self) {
+        self.news();
         let long = if self.rng.random() { SHORT } else { LONG };
         self.cuts(2..=8, long);
         if self.rng.random() {
             self.deafness();
         }
         self.clocks();
+    }
+
+    /// The operator's node is cut off from all, and crashes when it has noticed.
+    fn news_amid_restarts(&mut self) {
+        self.news();
+        let node = self.plan.clients[OPERATOR].node;
+        let (at, down) = (self.rng.random_range(0..2 * SECOND), 14 * SECOND);
+        for b in (0..self.plan.nodes).filter(|other| *other != node) {
+            self.put(at, Act::Cut { a: node, b, kinds: LinkKind::ALL.to_vec(), down });
+        }
+        let crash = at + self.rng.random_range(3 * SECOND..12 * SECOND);
+        let away = self.rng.random_range(BLINK) * MS;
+        self.put(crash, Act::Crash { node, down: away });
     }
 
     /// Puts what the family of the plan wants.
@@ -127,9 +144,10 @@ impl Maker {
             | Family::OverlapStrict
             | Family::OverlapAbroad
             | Family::OverlapAbroadStrict => self.overlap(),
-            Family::News => self.news(),
+            Family::News => self.news_amid_cuts(),
+            Family::NewsRestart => self.news_amid_restarts(),
             Family::NewsRoaming => {
-                self.news();
+                self.news_amid_cuts();
                 self.roam(2_000..8_000);
             }
             Family::Signs => {

@@ -30,7 +30,7 @@ pub enum Part {
     Shadows,
     /// Originals of files.
     Files,
-    /// Messages that were accepted before the node knew its mesh's routes.
+    /// Messages that were accepted before the node knew its mesh's routes, or while it is cut off.
     Unrouted,
 }
 

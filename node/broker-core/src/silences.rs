@@ -11,9 +11,13 @@ use verge_model::{Millis, NodeKey};
 pub(crate) struct Silences(Mutex<BTreeMap<NodeKey, Millis>>);
 
 impl Silences {
-    /// A node has not answered since `at`, or since an earlier time that is known already.
-    pub(crate) fn begin(&self, node: NodeKey, at: Millis) {
-        self.0.lock().entry(node).and_modify(|since| *since = at.min(*since)).or_insert(at);
+    /// A node has not answered since `at`, or since an earlier time that is known already. Returns whether
+    /// its silence is new.
+    pub(crate) fn begin(&self, node: NodeKey, at: Millis) -> bool {
+        let mut silent = self.0.lock();
+        let is_new = !silent.contains_key(&node);
+        silent.entry(node).and_modify(|since| *since = at.min(*since)).or_insert(at);
+        is_new
     }
 
     /// A node has answered. Returns whether it was silent.

@@ -242,7 +242,7 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("mesh.wire_max", Count, "highest mesh protocol version to use; nodes negotiate the highest that both know"),
     ("mesh.forget_after", Duration, "time after which an absent node is decommissioned, or never"),
     ("mesh.late_routes_age_max", Duration, "how long messages are kept to backfill subscriptions made during a partition"),
-    ("mesh.late_routes_bytes_max", Size, "memory for backfill messages; 0 disables backfill"),
+    ("mesh.late_routes_bytes_max", Size, "memory for backfill messages, and a 16th of their disk space at a cut-off node; 0 disables backfill"),
     ("storage.promise", PROMISE, "durability level of acknowledgements: buffered survives a process crash, synced a power loss"),
     ("storage.profile", Choice(&["auto", "flash", "ssd", "server"]), "disk type to tune for; flash limits wear on eMMC and SD cards"),
     ("storage.gather", Duration, "longest wait of telemetry and bulk messages for a shared commit"),

@@ -60,13 +60,20 @@ pub const CLOCK_STEPS: Rows = Rows { prefix: b"clock-steps", is_data: false };
 /// Messages that were accepted before the node knew its mesh's routes.
 pub const UNROUTED: Rows = Rows { prefix: b"unrouted/", is_data: true };
 
+/// Messages that a cut-off node accepted, for routes that it cannot know yet.
+pub const BACKFILL: Rows = Rows { prefix: b"backfill/", is_data: true };
+/// Routes whose backfill from those is under way.
+pub const LATE_ROUTES: Rows = Rows { prefix: b"late-routes/", is_data: false };
+
 /// Since when a session whose older segments are open has been at this node.
 pub const ARRIVALS: Rows = Rows { prefix: b"arrival/", is_data: false };
 
 /// Which personal settings a leaf knows, and whether a server has had all settings.
 pub const SETTING_COPIES: Rows = Rows { prefix: b"setting-copy/", is_data: false };
 
-const ALL: [Rows; 22] = [
+const ALL: [Rows; 24] = [
+    BACKFILL,
+    LATE_ROUTES,
     SETTING_COPIES,
     ARRIVALS,
     UNROUTED,

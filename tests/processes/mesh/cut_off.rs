@@ -41,6 +41,30 @@ fn who_subscribes_behind_a_cut_gets_what_was_published_since_when_it_heals() {
 }
 
 #[test]
+fn a_cut_off_unit_keeps_messages_for_a_subscription_that_it_cannot_know_through_a_restart() {
+    let site = Site::new();
+    let mut country = Country::new(&site, 2, ["mesh.late_routes_bytes_max=64KiB"]).started();
+    let (mut operator, mut vehicle) = (Client::v5("operator"), Client::v5("vehicle"));
+    vehicle.connect(country.nodes[1].mqtt);
+    pause(millis(500));
+    country.relay.around(1, Way::CUT);
+    send(&mut vehicle, "reports", 0..10);
+    pause(millis(1_000));
+    operator.connect_patiently(country.nodes[0].mqtt);
+    operator.subscribe("reports", QoS::ExactlyOnce);
+    pause(millis(1_000));
+    send(&mut vehicle, "reports", 10..500);
+    country.nodes[1].kill();
+    country.nodes[1].start();
+    vehicle.connect_patiently(country.nodes[1].mqtt);
+    send(&mut vehicle, "reports", 500..1_000);
+    country.relay.around(1, Way::CLEAR);
+    expect(&mut operator, 10..1_000);
+    assert_eq!(country.nodes[1].metric("verge_late_routes_missed_total", ""), 0);
+    country.balances();
+}
+
+#[test]
 fn a_vehicle_that_comes_behind_a_cut_is_treated_as_configured_and_loses_nothing() {
     let refused = Err(NoConnection::Refused(ReasonCode::ServerUnavailable));
     for (policy, answer) in [("wait", Ok(true)), ("new_session", Ok(false)), ("refuse", refused)] {

@@ -262,6 +262,13 @@ impl MeshCore {
         self.replicas.clocks.note_round_trip(longest);
     }
 
+    /// From now on, the times in [`Output::LateRoutes`] count from so long before the monotonic clock's
+    /// zero. That tells the age of a route that is older than the process.
+    #[doc(hidden)]
+    pub fn time_late_routes_from(&mut self, before_zero: std::time::Duration) {
+        self.replicas.clocks.history = before_zero;
+    }
+
     /// Speaks no version of the wire above `version`, as a node of an earlier release does; to be
     /// said before the first link is up.
     pub fn speak_at_most(&mut self, version: u16) {

@@ -67,7 +67,7 @@ impl Hub {
                 }
                 CoreOutput::LateRoutes(late) => {
                     if !Mutation::LateRoutesNotMadeUp.is_on()
-                        && self.shared.add_late_routes(&late, now.mono)
+                        && self.shared.add_late_routes(late, now, &mut self.batch)
                     {
                         self.mail_all(|| Mail::LateRoutes);
                         self.backfill_for_leaves(now);

@@ -158,7 +158,9 @@ impl Hub {
                 self.mail_all(|| Mail::PeerUp(node));
             }
             ContactEvent::Heard(node) => _ = self.shared.silences.end(node),
-            ContactEvent::Silent(node, silence) => self.shared.silences.begin(node, since(silence)),
+            ContactEvent::Silent(node, silence) => {
+                _ = self.shared.silences.begin(node, since(silence))
+            }
             ContactEvent::Unreached(node, silence) => {
                 self.shared.silences.begin(node, since(silence));
                 self.refresh_peers();

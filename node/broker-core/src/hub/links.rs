@@ -76,7 +76,9 @@ impl Hub {
         match time {
             Some(time) => {
                 let since = verge_model::Millis(now.mono.0.saturating_sub(time.as_millis() as u64));
-                self.shared.silences.begin(peer, since);
+                if self.shared.silences.begin(peer, since) {
+                    self.cut_off.ask();
+                }
                 self.core.note_silent(peer, true);
                 self.drain(now);
             }
@@ -89,6 +91,7 @@ impl Hub {
 
     pub(super) fn note_heard(&mut self, peer: NodeKey) {
         if self.shared.silences.end(peer) {
+            self.cut_off.ask();
             self.core.note_silent(peer, false);
         }
     }

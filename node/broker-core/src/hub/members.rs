@@ -85,7 +85,8 @@ impl Hub {
     }
 
     /// Retained messages go to every member that serves clients, up or down.
-    pub(super) fn refresh_peers(&self) {
+    pub(super) fn refresh_peers(&mut self) {
+        self.cut_off.ask();
         let own = self.core.own().key();
         let members = self.core.members();
         // Before a shard can choose a new member.

@@ -13,6 +13,7 @@ pub mod api;
 mod catch_up;
 mod components;
 mod copies;
+mod cut_off;
 mod deferred;
 mod drain;
 mod fetch;
@@ -58,6 +59,7 @@ use crate::components::queues::QueueRows;
 use crate::components::{Carrier, Components, Inbound};
 use crate::copies::Elsewhere;
 use crate::full_routes::OwnMarkers;
+use crate::late;
 use crate::ledger::Qos0Drop;
 use crate::mail::{Actions, HubAction, ToHub};
 use crate::planner::{Deliveries, Planner};
@@ -101,6 +103,7 @@ pub struct Hub {
     full: OwnMarkers,
     reports: reports::Reports,
     progress: catch_up::Progress,
+    cut_off: cut_off::Review,
     part: leaves::Part,
     /// Set only by a driver of the released interface.
     pub(crate) file_sink: Option<ChannelSink>,
@@ -184,6 +187,7 @@ impl Hub {
             full: <_>::default(),
             reports: <_>::default(),
             progress: <_>::default(),
+            cut_off: cut_off::Review::First,
             file_sink: None,
             barrier: 0,
             own_barrier: None,
@@ -191,6 +195,7 @@ impl Hub {
             outputs: Actions::new(),
         };
         this.core.open_channels();
+        this.core.time_late_routes_from(late::timeline::HISTORY);
         this.core.restore_clock_skips(this.shared.own_clock.skips());
         this.core.claim_own_sessions();
         this.shared.wills.restore(this.core.published_wills());
@@ -198,6 +203,7 @@ impl Hub {
         for member in this.core.members() {
             this.set_reachable(member.node_id.key(), false);
         }
+        this.shared.late.set_cut_off(this.cut_off_since(Millis(0)));
         this.restore_buddy();
         this.share_route_head();
         if let Err(error) = this.shared.arrivals.restore(this.shared.store(), &mut this.batch) {
@@ -441,7 +447,9 @@ impl Hub {
     pub fn handle_timeout(&mut self, now: Now) {
         self.core.handle_timeout(now);
         self.repair_timeout(now);
-        self.planner.recent.iter_mut().for_each(|recent| recent.handle_timeout(now.mono));
+        if let Some(recent) = &mut self.planner.recent {
+            recent.handle_timeout(&self.shared, now, &mut self.batch);
+        }
         self.take_deferred(now);
         self.take_back_timeout(now);
         self.watch_buddy(now);
@@ -476,6 +484,10 @@ impl Hub {
         if self.shared.unrouted.lacks_routes() {
             self.review_routes(now);
         }
+        if self.cut_off != cut_off::Review::Done {
+            self.review_cut_off(now);
+        }
+        self.shared.late.delete_finished(&mut self.batch);
         if !matches!(self.part, leaves::Part::Peer) {
             self.end_leaf_turn(now);
         }

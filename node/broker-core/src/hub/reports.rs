@@ -97,7 +97,7 @@ impl Hub {
     pub fn holdings(&self) -> Result<Holdings, StoreError> {
         let (shared, mut held) = (&*self.shared, self.components.holdings(&self.shared));
         // Before the forward logs, to which these move.
-        held[Part::Unrouted] = shared.unrouted.messages();
+        held[Part::Unrouted] = shared.unrouted.messages() + shared.late.unrouted();
         for log in shared.store().logs()? {
             let part = match log {
                 LogKey::Forward { class: Class::Copies, .. } => continue,

@@ -14,8 +14,14 @@
 //!
 //! The shard that accepted a message backfills it, so that the publisher's next message cannot
 //! overtake it.
+//!
+//! A node that is cut off also stores those messages ([`journal`]), because there the memory may be all
+//! that keeps its acknowledgements.
 
+mod journal;
 pub(crate) mod recent;
+mod stored;
+pub(crate) mod timeline;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,18 +29,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use verge_mesh_proto::{LATE_ROUTES_MAX, LateRoutes, RouteHead};
-use verge_model::{Millis, NodeKey};
+use verge_model::{Millis, NodeKey, Now};
 use verge_mqtt_proto::TopicFilter;
+use verge_storage::Batch;
 
 use self::recent::Kept;
+use self::stored::Stored;
+use self::timeline::Moment;
 use crate::ledger::Counters;
+use crate::router::ForwardTargets;
 use crate::router::narrow::{Narrow, Whence};
 use crate::router::parts::FilterParts;
 use crate::router::presence::MARKER_FILTER;
 use crate::router::trie::LevelTrie;
-use crate::router::{ForwardTargets, Router};
 use crate::shared::NodeShared;
 
 /// Most notices that wait for a shard, and that it works on: some for each node of a large region.
@@ -62,9 +72,17 @@ impl Default for LateWindow {
 #[derive(Debug)]
 struct Route {
     narrow: Narrow,
-    since: Millis,
+    since: Moment,
     /// Its whole filter, if it is a shared subscription.
     group: Option<Arc<str>>,
+}
+
+/// [`LateRoutes`] on this node's timeline.
+#[derive(Debug, Serialize, Deserialize)]
+struct TimedRoutes {
+    origin: NodeKey,
+    known: Option<RouteHead>,
+    routes: Vec<(String, Moment)>,
 }
 
 /// Late routes of one node, as shards look messages up in them.
@@ -74,19 +92,20 @@ pub(crate) struct Notice {
     /// How far its routes were known before: sessions that came there since have their older logs.
     pub(crate) known: Option<RouteHead>,
     /// Since when the oldest is wanted.
-    since: Millis,
+    since: Moment,
+    is_stored: bool,
     filters: LevelTrie<SmallVec<[Route; 1]>>,
-    /// Whether it was counted that not all is made up for, or need not be.
+    /// Whether it was counted that the backfill is incomplete, or need not be.
     missed: AtomicBool,
     /// Whether that was said, of this one or of others of its node that came about then.
     warned: Arc<AtomicBool>,
 }
 
 impl Notice {
-    /// `None` if nothing is made up for any of them.
-    fn of(late: &LateRoutes, router: &Router, warned: Arc<AtomicBool>) -> Option<Self> {
+    /// `None` if none of them is backfilled.
+    fn of(late: &TimedRoutes, shared: &NodeShared, warned: Arc<AtomicBool>) -> Option<Self> {
         let mut filters = LevelTrie::default();
-        let (mut oldest, mut may_miss) = (None::<Millis>, false);
+        let (mut oldest, mut may_miss) = (None::<Moment>, false);
         for (text, since) in &late.routes {
             let (parts, text) = (FilterParts::of(text), Arc::<str>::from(text.as_str()));
             let is_marker = parts.shared && parts.filter.starts_with(MARKER_FILTER);
@@ -94,14 +113,24 @@ impl Notice {
                 continue;
             }
             // The messages of a group that is known went to its other members.
-            may_miss |= !parts.shared || !router.has_group(&text);
+            may_miss |= !parts.shared || !shared.router.has_group(&text);
             let route =
                 Route { narrow: parts.narrow, since: *since, group: parts.shared.then_some(text) };
             filters.get_or_insert_with(parts.filter, SmallVec::new).push(route);
             oldest = Some(oldest.map_or(*since, |oldest| oldest.min(*since)));
         }
         let missed = AtomicBool::new(!may_miss);
-        Some(Self { node: late.origin, known: late.known, since: oldest?, filters, missed, warned })
+        let since = oldest?;
+        let is_stored = shared.late.has_rows_since(since);
+        Some(Self {
+            node: late.origin,
+            known: late.known,
+            since,
+            is_stored,
+            filters,
+            missed,
+            warned,
+        })
     }
 
     /// Who wanted a message at that node when it was accepted, and has not had it.
@@ -150,6 +179,7 @@ pub struct Notices {
     waiting: Mutex<Vec<VecDeque<Arc<Notice>>>>,
     /// For each node of which one came lately: until when its notices share a warning. Only the hub comes here.
     warned: Mutex<BTreeMap<NodeKey, (Millis, Arc<AtomicBool>)>>,
+    stored: Stored,
 }
 
 impl Notices {
@@ -162,11 +192,15 @@ impl Notices {
 
 impl NodeShared {
     /// Gives late routes to the router and to the shards; whether those have something to do.
-    pub(crate) fn add_late_routes(&self, late: &LateRoutes, now: Millis) -> bool {
-        let warned = self.late.warned_of(late.origin, now);
-        let Some(notice) = Notice::of(late, &self.router, warned).map(Arc::new) else {
-            return false;
-        };
+    pub(crate) fn add_late_routes(&self, late: LateRoutes, now: Now, batch: &mut Batch) -> bool {
+        let (LateRoutes { origin, known, routes }, timeline) = (late, self.backfill_timeline(now));
+        let routes = routes.into_iter().map(|(filter, since)| (filter, timeline.of_route(since)));
+        let late = TimedRoutes { origin, known, routes: routes.collect() };
+        let warned = self.late.warned_of(origin, now.mono);
+        let Some(notice) = Notice::of(&late, self, warned).map(Arc::new) else { return false };
+        if notice.is_stored {
+            self.store_notice(&late, &notice, batch);
+        }
         let filters: Vec<&str> = late.routes.iter().map(|(filter, _)| filter.as_str()).collect();
         let mut waiting = self.late.waiting.lock();
         self.late.count.fetch_add(1, Ordering::Release);

@@ -7,11 +7,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use smallvec::SmallVec;
-use verge_model::{Class, Extent, Millis, NodeKey};
+use verge_model::{Class, Extent, Millis, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
+use verge_storage::Batch;
 
+use super::journal::{Journal, RowId, Stamp};
+use super::timeline::{Moment, Reading};
 use super::{LateWindow, NOTICES_MAX, Notice};
-use crate::ledger::Counters;
 use crate::router::ForwardTargets;
 use crate::shared::NodeShared;
 
@@ -20,11 +22,17 @@ const CLASSES: usize = Class::ALL.len();
 /// Most messages that are looked at, or forgotten, before others have their turn: about a millisecond.
 const STEP_MESSAGES: usize = 8_192;
 
-/// Most bytes of messages that are made up for in one batch.
+/// Most bytes of messages that are backfilled in one batch.
 const STEP_BYTES: usize = 1024 * 1024;
 
 /// How much longer than they are wanted messages stay, to be forgotten together.
 const FORGET_EVERY: Duration = Duration::from_secs(1);
+
+/// The journals may take so many times the memory of the window.
+const DISK_PER_MEMORY: usize = 16;
+
+/// A cut begins before the first packet goes unanswered, which a link sends every second.
+const BEFORE_SILENCE: Duration = Duration::from_secs(3);
 
 /// A message that is kept.
 #[derive(Debug)]
@@ -32,7 +40,7 @@ pub(crate) struct Kept {
     pub(crate) message: Arc<Message>,
     pub(crate) extent: Extent,
     /// When it was accepted.
-    pub(crate) at: Millis,
+    pub(crate) at: Moment,
     /// Nodes that it went to for all their subscribers.
     pub(crate) sent: SmallVec<[NodeKey; 2]>,
     /// The shared subscriptions and work queues that had it.
@@ -45,136 +53,325 @@ pub(crate) struct Recent {
     window: LateWindow,
     /// By class. The one that takes most gives way, so that telemetry does not push commands out.
     classes: [Messages; CLASSES],
-    /// What was accepted until then may be gone.
-    forgotten: Millis,
+    /// What was accepted until then may be gone. `None`: until the process began.
+    forgotten: Option<Moment>,
     /// When some are too old.
     due: Option<Millis>,
+    journaling: Journaling,
     /// Its place among those for whom notices wait, and how many there had been when it last looked.
     place: usize,
     noticed: u64,
-    /// Notices, and which messages of each class are yet to be looked at for them.
-    owed: VecDeque<(Arc<Notice>, [Range<usize>; CLASSES])>,
+    owed: VecDeque<Owed>,
+    /// Stored notices whose last backfill is not committed yet. The hub deletes one that nobody holds.
+    finished: Vec<Arc<Notice>>,
+    reads: Reads,
 }
 
-/// Those of a class, oldest first, each with the bytes it counts for.
+/// Whether messages are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Journaling {
+    /// A hub's are not.
+    Never,
+    /// The node is not cut off. What was stored is deleted at `expires`.
+    Off { expires: Option<Millis> },
+    /// Every message that was accepted after that moment has a row.
+    On { complete_after: Moment },
+}
+
+/// Whether the store has all rows that a notice may need, as they were last written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reads {
+    Stale,
+    /// It has them when the batch that the shard waits for is committed.
+    AfterCommit,
+    Current,
+}
+
+/// A notice, and which messages of each class are yet to be looked at for it.
+#[derive(Debug)]
+struct Owed {
+    notice: Arc<Notice>,
+    classes: [Unseen; CLASSES],
+}
+
+#[derive(Debug)]
+struct Unseen {
+    rows: Range<RowId>,
+    numbers: Range<usize>,
+}
+
+/// Those of a class, oldest first. A message that has left the memory may still have its row.
 #[derive(Debug, Default)]
 struct Messages {
-    kept: VecDeque<(Kept, usize)>,
-    /// How many were forgotten: the number of the first.
+    kept: VecDeque<InMemory>,
+    /// How many have left the memory: the number of the first.
     first: usize,
     bytes: usize,
+    journal: Journal,
+    /// The rows before this one are only on disk, and the last of their messages was accepted then.
+    first_row: RowId,
+    evicted: Moment,
+}
+
+#[derive(Debug)]
+struct InMemory {
+    kept: Kept,
+    /// What it counts for.
+    bytes: usize,
+    row: Option<RowId>,
 }
 
 impl Recent {
-    /// Nothing yet; from now on notices wait for it.
-    pub(crate) fn new(window: LateWindow, shared: &NodeShared) -> Self {
+    /// Nothing yet, and nothing is ever stored. From now on notices wait for it.
+    pub(crate) fn in_memory(window: LateWindow, shared: &NodeShared) -> Self {
         let mut waiting = shared.late.waiting.lock();
         waiting.push(VecDeque::new());
         Self {
             window,
             classes: Default::default(),
-            forgotten: Millis(0),
+            forgotten: None,
             due: None,
+            journaling: Journaling::Never,
             place: waiting.len() - 1,
             noticed: 0,
             owed: VecDeque::new(),
+            finished: Vec::new(),
+            reads: Reads::Stale,
         }
     }
 
-    /// Keeps a message, in place of older ones if there is no room.
-    pub(crate) fn keep(&mut self, kept: Kept) {
+    /// That of a shard. The first takes what all shards of earlier incarnations have stored.
+    pub(crate) fn of_shard(window: LateWindow, shared: &NodeShared) -> Self {
+        let mut this = Self::in_memory(window, shared);
+        this.journaling = Journaling::Off { expires: None };
+        let mut restored = shared.restored_backfill();
+        this.forgotten = restored.complete_after;
+        for (class, journal) in this.classes.iter_mut().zip(std::mem::take(&mut restored.journals))
+        {
+            (class.first_row, class.evicted) =
+                (journal.end(), journal.newest().unwrap_or_default());
+            shared.late.count_rows(&journal, 0);
+            class.journal = journal;
+        }
+        drop(restored);
+        shared.take_stored_notices().into_iter().for_each(|notice| this.owe(notice));
+        this
+    }
+
+    /// Whether a message that is kept now is also stored.
+    #[inline]
+    pub(crate) fn stores(&self, shared: &NodeShared) -> bool {
+        // A full disk must not stop messages that nobody is known to want stored.
+        shared.late.is_cut_off()
+            && self.journaling != Journaling::Never
+            && !shared.storage.is_refusing()
+    }
+
+    /// Keeps a message, in place of older ones if there is no room. Returns whether it wrote rows.
+    pub(crate) fn keep(
+        &mut self,
+        kept: Kept,
+        shared: &NodeShared,
+        now: Now,
+        batch: &mut Batch,
+    ) -> bool {
         let bytes = kept.bytes();
-        self.due.get_or_insert_with(|| kept.at + self.window.age_max + FORGET_EVERY);
+        self.due.get_or_insert_with(|| now.mono + self.window.age_max + FORGET_EVERY);
         let class = &mut self.classes[kept.message.class as usize];
         class.bytes += bytes;
-        class.kept.push_back((kept, bytes));
+        class.kept.push_back(InMemory { kept, bytes, row: None });
+        let has_written = shared.late.is_cut_off() && self.follow_cut(shared, now, batch);
         while self.classes.iter().map(|class| class.bytes).sum::<usize>() > self.window.bytes_max {
             let largest = (0..CLASSES).max_by_key(|class| self.classes[*class].bytes);
             self.forget_oldest(largest.expect("there are classes"));
         }
+        has_written
+    }
+
+    /// Stores the messages since the node was cut off that have no row yet. Returns whether there were any.
+    #[cold]
+    pub(crate) fn follow_cut(&mut self, shared: &NodeShared, now: Now, batch: &mut Batch) -> bool {
+        let timeline = shared.backfill_timeline(now);
+        let complete_after = match (self.journaling, shared.late.cut_off_since()) {
+            (Journaling::Never, _) | (Journaling::Off { expires: Some(_) }, None) => return false,
+            (_, None) => {
+                let has_rows = self.classes.iter().any(|class| class.journal.rows() > 0);
+                let expires = has_rows.then(|| now.mono + self.window.age_max);
+                self.journaling = Journaling::Off { expires };
+                return false;
+            }
+            (_, Some(_)) if shared.storage.is_refusing() => {
+                self.journaling = Journaling::On { complete_after: timeline.moment(now.mono) };
+                return false;
+            }
+            (Journaling::On { complete_after }, Some(_)) => complete_after,
+            (Journaling::Off { .. }, Some(since)) => {
+                let since = timeline.moment(since) - BEFORE_SILENCE;
+                // A cut that began before the process goes on.
+                let earlier = shared.restored_backfill().complete_after;
+                let earlier = earlier.filter(|_| !shared.late.was_connected());
+                earlier.unwrap_or(since).max(self.forgotten.unwrap_or_default())
+            }
+        };
+        self.journaling = Journaling::On { complete_after };
+        let (stamp, mut has_written) = (self.stamp(shared, now), false);
+        for Messages { kept, journal, .. } in &mut self.classes {
+            let lacks_row = |it: &&InMemory| it.row.is_none() && it.kept.at >= complete_after;
+            let (count, before) = (kept.iter().rev().take_while(lacks_row).count(), journal.rows());
+            for message in kept.range_mut(kept.len() - count..) {
+                let new_segment = || shared.next_queue_seq();
+                message.row = Some(journal.append(&message.kept, stamp, new_segment, batch));
+            }
+            shared.late.count_rows(journal, before);
+            has_written |= count > 0;
+        }
+        let bytes_max = self.window.bytes_max.saturating_mul(DISK_PER_MEMORY);
+        while self.classes.iter().map(|class| class.journal.bytes()).sum::<usize>() > bytes_max {
+            let largest = (0..CLASSES).max_by_key(|class| self.classes[*class].journal.bytes());
+            self.delete_oldest(largest.expect("there are classes"), shared, batch);
+        }
+        has_written
     }
 
     /// Takes the notices that wait; whether there were any.
-    pub(crate) fn take_notices(&mut self, shared: &NodeShared) -> bool {
+    pub(crate) fn take_notices(&mut self, shared: &NodeShared, now: Now) -> bool {
         let count = shared.late.count.load(Ordering::Acquire);
         if std::mem::replace(&mut self.noticed, count) == count {
             return false;
         }
         let notices = std::mem::take(&mut shared.late.waiting.lock()[self.place]);
+        let start = shared.backfill_timeline(now).moment(Millis(0));
         for notice in notices {
-            // The reserve of a disk is not for what is made up for.
+            // The reserve of a disk is not for backfill.
             let takes = self.owed.len() < NOTICES_MAX && !shared.storage.is_refusing();
-            if notice.since <= self.forgotten || !takes {
+            if notice.since <= self.forgotten.unwrap_or(start) || !takes {
                 notice.miss(&shared.counters);
             }
             if takes {
-                let ranges = self.classes.each_ref().map(|class| class.since(notice.since));
-                self.owed.push_back((notice, ranges));
+                self.owe(notice);
             }
         }
         true
+    }
+
+    fn owe(&mut self, notice: Arc<Notice>) {
+        let classes = self.classes.each_ref().map(|class| class.since(notice.since));
+        self.owed.push_back(Owed { notice, classes });
+        self.reads = Reads::Stale;
     }
 
     /// Offers `send` the next messages for a notice, urgent classes first; it says for whom they go now.
     /// Returns how many did.
     pub(crate) fn step(
         &mut self,
-        counters: &Counters,
-        mut send: impl FnMut(&Notice, &Kept) -> Option<ForwardTargets>,
+        shared: &NodeShared,
+        now: Now,
+        batch: &mut Batch,
+        mut send: impl FnMut(&Notice, &Kept, &mut Batch) -> Option<ForwardTargets>,
     ) -> usize {
         let (mut looked, mut sent, mut sent_bytes) = (0, 0, 0);
-        while let Some((notice, ranges)) = self.owed.front_mut() {
-            for (class, range) in self.classes.iter_mut().zip(ranges) {
-                if range.start < class.first.min(range.end) {
-                    notice.miss(counters);
-                    range.start = class.first;
+        let stamp = self.stamp(shared, now);
+        let mut offer = |notice: &Notice, kept: &mut Kept, batch: &mut Batch| {
+            let Some(targets) = send(notice, kept, batch) else { return false };
+            kept.sent.extend(targets.plain.then_some(notice.node));
+            kept.groups.extend(targets.groups);
+            true
+        };
+        let mut may_read = std::mem::replace(&mut self.reads, Reads::Stale) == Reads::Current;
+        while let Some(Owed { notice, classes }) = self.owed.front_mut() {
+            for (class, Unseen { rows, numbers }) in self.classes.iter_mut().zip(classes) {
+                while rows.start < class.first_row.min(rows.end) {
+                    if !may_read || looked >= STEP_MESSAGES || sent_bytes >= STEP_BYTES {
+                        return sent;
+                    }
+                    let mut on_disk = rows.start..class.first_row.min(rows.end);
+                    let read = class.journal.read(&mut on_disk, shared.store());
+                    rows.start = on_disk.start;
+                    let read = read.inspect_err(|_| notice.miss(&shared.counters));
+                    for (id, mut kept) in read.unwrap_or_default() {
+                        looked += 1;
+                        if offer(notice, &mut kept, batch) {
+                            class.journal.rewrite(id, &kept, stamp, batch);
+                            (sent, sent_bytes) = (sent + 1, sent_bytes + kept.bytes());
+                        }
+                    }
                 }
-                for number in range {
-                    let (kept, bytes) = &mut class.kept[number - class.first];
-                    if let Some(targets) = send(notice, kept) {
-                        kept.sent.extend(targets.plain.then_some(notice.node));
-                        kept.groups.extend(targets.groups);
+                if numbers.start < class.first.min(numbers.end) {
+                    if Some(notice.since) <= self.forgotten {
+                        notice.miss(&shared.counters);
+                    }
+                    numbers.start = class.first;
+                }
+                for number in numbers {
+                    let InMemory { kept, bytes, row } = &mut class.kept[number - class.first];
+                    if offer(notice, kept, batch) {
                         class.bytes -= std::mem::replace(bytes, kept.bytes());
                         class.bytes += *bytes;
+                        row.inspect(|id| class.journal.rewrite(*id, kept, stamp, batch));
                         (sent, sent_bytes) = (sent + 1, sent_bytes + *bytes);
                     }
+                    rows.start = row.map_or(rows.start, RowId::next);
                     looked += 1;
-                    if looked == STEP_MESSAGES || sent_bytes >= STEP_BYTES {
+                    if looked >= STEP_MESSAGES || sent_bytes >= STEP_BYTES {
                         return sent;
                     }
                 }
             }
-            self.owed.pop_front();
+            may_read &= sent == 0;
+            let finished = self.owed.pop_front().map(|owed| owed.notice);
+            let has_rows = self.journaling != Journaling::Never;
+            self.finished.extend(finished.filter(|notice| has_rows && notice.is_stored));
         }
         sent
     }
 
-    /// Forgets all that is kept.
+    /// The shard waits for the commit of the open batch. Returns the notices to hold until then.
+    pub(crate) fn await_commit(&mut self) -> Vec<Arc<Notice>> {
+        self.reads = Reads::AfterCommit;
+        std::mem::take(&mut self.finished)
+    }
+
+    /// That batch is committed, or has failed.
+    pub(crate) fn committed(&mut self) {
+        if self.reads == Reads::AfterCommit {
+            self.reads = Reads::Current;
+        }
+    }
+
+    /// Forgets all that is in memory.
     pub(crate) fn forget_all(&mut self) {
         for class in 0..CLASSES {
             while !self.classes[class].kept.is_empty() {
                 self.forget_oldest(class);
             }
         }
+        self.reads = Reads::Stale;
     }
 
     /// Forgets what is too old.
-    pub(crate) fn handle_timeout(&mut self, now: Millis) {
-        if self.due.is_none_or(|due| due > now) {
+    pub(crate) fn handle_timeout(&mut self, shared: &NodeShared, now: Now, batch: &mut Batch) {
+        if self.poll_timeout().is_none_or(|due| due > now.mono) {
             return;
         }
-        let age_max = self.window.age_max;
+        let (age_max, timeline) = (self.window.age_max, shared.backfill_timeline(now));
+        let is_old = |message: &InMemory| message.kept.at + age_max <= timeline.moment(now.mono);
         for class in 0..CLASSES {
-            let old =
-                self.classes[class].kept.partition_point(|(kept, _)| kept.at + age_max <= now);
+            let old = self.classes[class].kept.partition_point(is_old);
             (0..old.min(STEP_MESSAGES)).for_each(|_| self.forget_oldest(class));
         }
-        let oldest = self.classes.iter().filter_map(|class| Some(class.kept.front()?.0.at)).min();
-        self.due = oldest.map(|at| at + age_max + FORGET_EVERY);
+        let oldest =
+            self.classes.iter().filter_map(|class| Some(class.kept.front()?.kept.at)).min();
+        self.due = oldest.map(|at| timeline.mono(at + age_max + FORGET_EVERY));
+        if self.journals_expire().is_some_and(|expires| expires <= now.mono) {
+            self.journaling = Journaling::Off { expires: None };
+            for class in 0..CLASSES {
+                while self.delete_oldest(class, shared, batch) {}
+            }
+        }
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Millis> {
-        self.due
+        self.due.into_iter().chain(self.journals_expire()).min()
     }
 
     /// Whether there are messages to be looked at.
@@ -182,23 +379,66 @@ impl Recent {
         !self.owed.is_empty()
     }
 
+    /// Whether a stored notice waits for the commit of its last backfill.
+    pub(crate) fn has_finished(&self) -> bool {
+        !self.finished.is_empty()
+    }
+
+    fn journals_expire(&self) -> Option<Millis> {
+        match self.journaling {
+            Journaling::Off { expires } => expires.filter(|_| !self.owes()),
+            Journaling::Never | Journaling::On { .. } => None,
+        }
+    }
+
+    fn stamp(&self, shared: &NodeShared, now: Now) -> Stamp {
+        let moment = shared.backfill_timeline(now).moment(now.mono);
+        let complete_after = match self.journaling {
+            Journaling::On { complete_after } => complete_after,
+            // It does not hide the time that the other rows have.
+            Journaling::Never | Journaling::Off { .. } => Moment::default(),
+        };
+        Stamp { written: Reading { moment, wall: now.wall }, complete_after }
+    }
+
+    /// Deletes the oldest rows of a class, and returns whether it had any.
+    fn delete_oldest(&mut self, class: usize, shared: &NodeShared, batch: &mut Batch) -> bool {
+        let journal = &mut self.classes[class].journal;
+        let before = journal.rows();
+        let Some(newest) = journal.delete_oldest(batch) else { return false };
+        shared.late.count_rows(journal, before);
+        self.forgotten = self.forgotten.max(Some(newest));
+        if let Journaling::On { complete_after } = &mut self.journaling {
+            *complete_after = newest.max(*complete_after);
+        }
+        true
+    }
+
     fn forget_oldest(&mut self, class: usize) {
         let class = &mut self.classes[class];
-        let Some((kept, bytes)) = class.kept.pop_front() else { return };
+        let Some(InMemory { kept, bytes, row }) = class.kept.pop_front() else { return };
         class.first += 1;
         class.bytes -= bytes;
         if class.kept.len() < class.kept.capacity() / 4 {
             class.kept.shrink_to(class.kept.capacity() / 2);
         }
-        self.forgotten = self.forgotten.max(kept.at);
+        match row {
+            Some(row) => (class.first_row, class.evicted) = (row.next(), kept.at),
+            None => self.forgotten = self.forgotten.max(Some(kept.at)),
+        }
     }
 }
 
 impl Messages {
-    /// The numbers of those that were accepted since.
-    fn since(&self, since: Millis) -> Range<usize> {
-        let earlier = self.kept.partition_point(|(kept, _)| kept.at < since);
-        self.first + earlier..self.first + self.kept.len()
+    /// Those that were accepted since.
+    fn since(&self, since: Moment) -> Unseen {
+        let earlier = self.kept.partition_point(|message| message.kept.at < since);
+        let first_row =
+            if since <= self.evicted { self.journal.start_of(since) } else { self.first_row };
+        Unseen {
+            rows: first_row..self.journal.end(),
+            numbers: self.first + earlier..self.first + self.kept.len(),
+        }
     }
 }
 
@@ -207,7 +447,7 @@ impl Kept {
     fn bytes(&self) -> usize {
         let Self { message, sent, groups, .. } = self;
         let lists = size_of_val(&sent[..]) + size_of_val(&groups[..]);
-        let own = size_of::<Self>() + size_of::<Message>() + lists;
+        let own = size_of::<InMemory>() + size_of::<Message>() + lists;
         own + message.queue_bytes() + message.publisher.len()
     }
 }

@@ -28,7 +28,7 @@ impl Planner {
         let LateWindow { age_max, bytes_max } = config.terms.late_window;
         let window = LateWindow { age_max, bytes_max: bytes_max / usize::from(config.count) };
         let keeps = config.mesh && !shared.leaves.is_leaf() && !age_max.is_zero() && bytes_max > 0;
-        let recent = keeps.then(|| Box::new(Recent::new(window, shared)));
+        let recent = keeps.then(|| Box::new(Recent::of_shard(window, shared)));
         let unrouted = config.mesh.then(|| {
             let (shard, shards) = (config.index.0, config.count);
             Box::new(UnroutedLog::restore(shard, shards, shared.store(), &shared.unrouted))
@@ -40,7 +40,7 @@ impl Planner {
     pub(crate) fn of_hub(shared: &Arc<NodeShared>) -> Self {
         let routes_for_leaves = shared.leaves.are_used() && !shared.leaves.is_leaf();
         let recent =
-            routes_for_leaves.then(|| Box::new(Recent::new(LateWindow::default(), shared)));
+            routes_for_leaves.then(|| Box::new(Recent::in_memory(LateWindow::default(), shared)));
         Self { recent, ..Self::new(Arc::clone(shared)) }
     }
 
@@ -48,6 +48,13 @@ impl Planner {
     #[inline]
     pub(crate) fn keeps(&self, topic: &Topic, qos: QoS) -> bool {
         self.recent.is_some() && qos != QoS::AtMostOnce && topic.rules.scope != Scope::Node
+    }
+
+    /// Whether it is also stored for them, because the node is cut off.
+    #[inline]
+    pub(crate) fn stores_for_backfill(&self, topic: &Topic, qos: QoS) -> bool {
+        self.recent.as_ref().is_some_and(|recent| recent.stores(&self.shared))
+            && self.keeps(topic, qos)
     }
 
     /// Adds the groups and work queues of this node that get a message to this topic.
@@ -87,7 +94,8 @@ impl Planner {
                 groups.extend_from_slice(&targets.groups);
             }
         }
-        Kept { message: Arc::clone(message), extent, at: now.mono, sent, groups }
+        let at = self.shared.backfill_timeline(now).moment(now.mono);
+        Kept { message: Arc::clone(message), extent, at, sent, groups }
     }
 
     /// Keeps it. Routes that its topic was matched with may have come late: what is older goes first
@@ -95,16 +103,17 @@ impl Planner {
     #[inline]
     pub(crate) fn keep_recent(&mut self, kept: Kept, now: Now, batch: &mut Batch) -> bool {
         let Some(recent) = &mut self.recent else { return false };
-        recent.keep(kept);
-        recent.take_notices(&self.shared) && self.make_up(now, batch)
+        let is_stored = recent.keep(kept, &self.shared, now, batch);
+        recent.take_notices(&self.shared, now) && self.make_up(now, batch) || is_stored
     }
 
     /// Forwards the next of what late routes want; whether that put rows into `batch`.
     pub(crate) fn make_up(&mut self, now: Now, batch: &mut Batch) -> bool {
         let Some(mut recent) = self.recent.take() else { return false };
-        recent.take_notices(&self.shared);
+        recent.take_notices(&self.shared, now);
+        let send = |notice: &_, kept: &_, batch: &mut _| self.send_late(notice, kept, now, batch);
+        let sent = recent.step(&self.shared, now, batch, send);
         let counters = &self.shared.counters;
-        let sent = recent.step(counters, |notice, kept| self.send_late(notice, kept, now, batch));
         counters.forwarded(sent);
         counters.late_routes_made_up(sent);
         self.recent = Some(recent);

@@ -104,7 +104,8 @@ impl Planner {
             let elsewhere = matches.remotes.iter().flat_map(|remote| &remote.targets.groups);
             let groups = upward.groups.iter().chain(elsewhere).cloned();
             let groups = groups.chain(here.map(TopicFilter::shared_text)).collect();
-            let kept = Kept { message: Arc::clone(message), extent, at: now.mono, sent, groups };
+            let at = self.shared.backfill_timeline(now).moment(now.mono);
+            let kept = Kept { message: Arc::clone(message), extent, at, sent, groups };
             plan.stored |= self.keep_recent(kept, now, batch);
         }
         plan.recipients += matches.locals.len() + matches.remotes.len() + queues.len();

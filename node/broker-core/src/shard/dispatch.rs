@@ -264,7 +264,7 @@ impl Shard {
         }
         self.mark_late(now);
         if let Some(recent) = &mut self.planner.recent {
-            recent.handle_timeout(now.mono);
+            recent.handle_timeout(&self.shared, now, &mut self.turn.batch);
         }
     }
 

@@ -28,6 +28,8 @@ const DRIFT_PART: u32 = 10_000;
 pub(crate) struct Clocks {
     now: Millis,
     round_trip: Duration,
+    /// How long before the clock's zero the times of late routes begin.
+    pub(crate) history: Duration,
     peers: BTreeMap<NodeKey, Clock>,
 }
 
@@ -86,11 +88,12 @@ impl Clocks {
         *least = difference.min(*least);
         let late = u64::try_from(difference - (*least).min(*before)).unwrap_or(u64::MAX);
         let late = Duration::from_millis(late);
+        let now = self.now + self.history;
         if late < CUT_OFF {
-            return (late > ON_TIME).then(|| self.now - (late - ON_TIME));
+            return (late > ON_TIME).then(|| now - (late - ON_TIME));
         }
         let doubt = late.min(self.round_trip + WITHIN_NODE + late / DRIFT_PART);
-        Some(self.now - late - doubt)
+        Some(now - late - doubt)
     }
 }
 
@@ -127,6 +130,8 @@ mod tests {
         assert_eq!(since(&mut clocks, 60_900, 510_000), Some(9_965), "a new link began slowly");
         assert_eq!(since(&mut clocks, 60_900, 0), Some(0), "before this node began");
         assert_eq!(since(&mut clocks, 60_900, u64::MAX), None);
+        clocks.history = Duration::from_secs(1_000);
+        assert_eq!(since(&mut clocks, 60_900, 0), Some(499_914), "500 s before this node began");
     }
 
     #[test]

@@ -166,6 +166,7 @@ impl Shard {
             || matches.locals.iter().any(|found| found.durable && found.qos != QoS::AtMostOnce)
             || (topic.rules.scope != Scope::Node && !matches.remotes.is_empty())
             || self.planner.defers(topic, publish.qos)
+            || self.planner.stores_for_backfill(topic, publish.qos)
             || (publish.qos == QoS::ExactlyOnce
                 && self.sessions.get(&no).is_some_and(|session| session.is_durable()))
     }

@@ -1,8 +1,12 @@
 //! Backfills messages for routes that arrived late ([`late`](crate::late)), one batch at a time,
 //! serving clients in between.
 
-use verge_model::Now;
+use std::sync::Arc;
 
+use verge_model::Now;
+use verge_storage::Promise;
+
+use crate::late::Notice;
 use crate::shard::Shard;
 use crate::shard::turn::Effect;
 
@@ -12,13 +16,21 @@ pub(in crate::shard) struct Backfill {
     /// Whether a batch is on its way to the disk.
     storing: bool,
     /// Whether the hub waits to hear that all that was planned is stored. A log that its session has left
-    /// closes on that word, and what is made up for may be that log's.
+    /// closes on that word, and what is backfilled may be that log's.
     barrier: bool,
+    /// Stored notices whose last backfill is in that batch.
+    finished: Vec<Arc<Notice>>,
 }
 
 impl Shard {
     /// Goes on with it, unless the last batch is still to be stored.
     pub(in crate::shard) fn make_up(&mut self, now: Now) {
+        if let Some(recent) = &mut self.planner.recent
+            && recent.follow_cut(&self.shared, now, &mut self.turn.batch)
+        {
+            // They are acknowledged already, at any level.
+            self.turn.promise(Promise::Synced);
+        }
         if self.backfill.storing {
             return;
         }
@@ -27,7 +39,10 @@ impl Shard {
         if stores {
             self.turn.promise(self.config.promise);
         }
-        if stores || owes {
+        if let Some(recent) = &mut self.planner.recent
+            && (stores || owes || recent.has_finished())
+        {
+            self.backfill.finished = recent.await_commit();
             self.backfill.storing = true;
             self.turn.when_durable(Effect::MadeUp);
         }
@@ -40,6 +55,8 @@ impl Shard {
     pub(in crate::shard) fn made_up(&mut self, is_stored: bool, now: Now) {
         self.shared.counters.late_routes_missed(usize::from(!is_stored));
         self.backfill.storing = false;
+        self.backfill.finished.clear();
+        self.planner.recent.iter_mut().for_each(|recent| recent.committed());
         self.make_up(now);
     }
 

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use verge_mesh_proto::{LateRoutes, RouteHead};
 use verge_model::{Class, Millis, NodeKey};
-use verge_storage::{LogKey, Store as _};
+use verge_storage::internal::meta;
+use verge_storage::{Batch, Family, KeyRange, LogKey, Store as _};
 
 use crate::late::LateWindow;
+use crate::late::timeline::HISTORY;
 use crate::record::ForwardRecord;
 use crate::shard::api::{HubMail, Mail, Terms};
 use crate::shard::tests::bed::Bed;
@@ -116,6 +118,98 @@ fn much_goes_a_batch_at_a_time_and_a_flush_waits_for_the_last() {
     assert_eq!((forwarded(&bed).len(), batches), (MANY, 3));
 }
 
+#[test]
+fn a_cut_off_node_backfills_after_a_restart_what_was_accepted_since_the_route() {
+    let (mut bed, client) = node(LateWindow::default());
+    bed.shared.router.set_remote(PEER, &["a/known"], &[]);
+    publish(&mut bed, client, post("a/x", "before").q1(1));
+    bed.wait(Duration::from_secs(1));
+    let since = bed.now;
+    publish(&mut bed, client, post("a/x", "before the cut was noticed").q1(1));
+    cut_off(&mut bed, true);
+    publish(&mut bed, client, post("a/known", "went").q1(1));
+    publish(&mut bed, client, post("a/x", "behind the cut").q2(1));
+    assert_eq!(bed.shared.late.unrouted(), 4);
+    bed.wait(Duration::from_secs(60));
+    for filter in ["a/#", "a/+"] {
+        bed = bed.crash();
+        comes(&bed, filter, since);
+        bed.mail(0, Mail::LateRoutes);
+    }
+    assert_eq!(forwarded(&bed), ["went", "before the cut was noticed", "behind the cut"]);
+    assert_eq!(counted(&bed), (0, 0));
+}
+
+#[test]
+fn a_cut_that_outlasts_the_memory_loses_nothing_and_its_rows_go_when_the_links_are_back() {
+    let window = LateWindow { age_max: Duration::from_secs(30), bytes_max: 64 * 1024 };
+    let (mut bed, client) = node(window);
+    cut_off(&mut bed, true);
+    let (since, all) = (bed.now, Vec::from_iter((0..3_000).map(|number| number.to_string())));
+    for (number, payload) in all.iter().enumerate() {
+        publish(&mut bed, client, post("t", payload.clone().leak()).q1(1));
+        if number == 1_000 {
+            bed.wait(Duration::from_secs(100));
+        }
+    }
+    cut_off(&mut bed, false);
+    comes(&bed, "t", since);
+    comes(&bed, "#", since);
+    bed.mail(0, Mail::LateRoutes);
+    assert_eq!((forwarded(&bed), counted(&bed)), (all, (3_000, 0)));
+    bed.wait(Duration::from_secs(31));
+    let mut batch = Batch::new();
+    bed.shared.late.delete_finished(&mut batch);
+    bed.store.commit(&[batch], false).unwrap();
+    assert_eq!([rows(&bed, meta::BACKFILL), rows(&bed, meta::LATE_ROUTES)], [0, 0]);
+}
+
+#[test]
+fn a_backfill_that_a_restart_interrupts_goes_on() {
+    let (mut bed, client) = node(LateWindow { bytes_max: 1024 * 1024, ..LateWindow::default() });
+    cut_off(&mut bed, true);
+    let since = bed.now;
+    (0..20_000).for_each(|_| publish(&mut bed, client, post("t", "m").q1(1)));
+    bed.commits = false;
+    comes(&bed, "t", since);
+    bed.mail(0, Mail::LateRoutes);
+    while forwarded(&bed).is_empty() {
+        bed.commit();
+    }
+    assert!(forwarded(&bed).len() < 20_000);
+    let mut bed = bed.crash();
+    bed.mail(0, Mail::LateRoutes);
+    assert_eq!(forwarded(&bed).len(), 20_000);
+}
+
+#[test]
+fn at_the_limit_of_the_disk_the_oldest_go_and_that_is_counted() {
+    let (mut bed, client) = node(LateWindow { bytes_max: 8 * 1024, ..LateWindow::default() });
+    cut_off(&mut bed, true);
+    let since = bed.now;
+    (0..4_000).for_each(|_| publish(&mut bed, client, post("t", "m").q1(1)));
+    let kept = rows(&bed, meta::BACKFILL);
+    assert!((1..3_000).contains(&kept), "{kept}");
+    comes(&bed, "t", since);
+    bed.mail(0, Mail::LateRoutes);
+    assert_eq!(counted(&bed), (kept as u64, 1));
+}
+
+/// What the hub does when the node loses its links or has them again.
+fn cut_off(bed: &mut Bed, is_cut_off: bool) {
+    bed.shared.late.set_cut_off(is_cut_off.then_some(Millis(bed.now)));
+    bed.mail(0, Mail::LateRoutes);
+}
+
+fn rows(bed: &Bed, rows: meta::Rows) -> usize {
+    let (mut count, mut rest) = (0, Some(KeyRange::prefix(rows.prefix)));
+    while let Some(range) = rest {
+        let page = bed.store.scan(Family::Meta, &range, usize::MAX).unwrap();
+        (count, rest) = (count + page.rows.len(), page.rest);
+    }
+    count
+}
+
 fn node(late_window: LateWindow) -> (Bed, Client) {
     let mut bed = Bed::in_mesh_with("a", Terms { late_window, ..Terms::default() });
     let client = bed.connect(&v5("p"));
@@ -128,8 +222,11 @@ fn publish(bed: &mut Bed, client: Client, post: Post) {
 
 /// What the hub does before it writes to the shards.
 fn comes(bed: &Bed, filter: &str, since: u64) {
-    let (known, routes) = (Some(RouteHead::default()), vec![(filter.into(), Millis(since))]);
-    bed.shared.add_late_routes(&LateRoutes { origin: PEER, known, routes }, Millis(bed.now));
+    let routes = vec![(filter.into(), Millis(since) + HISTORY)];
+    let late = LateRoutes { origin: PEER, known: Some(RouteHead::default()), routes };
+    let mut batch = Batch::new();
+    bed.shared.add_late_routes(late, bed.clock(), &mut batch);
+    bed.store.commit(&[batch], false).unwrap();
 }
 
 /// Payloads in the peer's log.
@@ -140,7 +237,7 @@ fn forwarded(bed: &Bed) -> Vec<String> {
     rows.iter().map(|(_, row)| String::from_utf8(payload(row)).unwrap()).collect()
 }
 
-/// Messages that were made up for, and how often not all were.
+/// Messages that were backfilled, and how often not all were.
 fn counted(bed: &Bed) -> (u64, u64) {
     let counters = bed.shared.counters.snapshot();
     (counters.late_routes_made_up, counters.late_routes_missed)
