@@ -250,6 +250,12 @@ impl Node {
         let functions = Arc::new(functions);
         let (restored, mesh_restored) =
             restored::load(&store, &shared, settings::shard_count(&config))?;
+        verge_service::mesh::leaves::fix_topology(
+            config.added.mesh.topology,
+            &mesh_restored,
+            &*store,
+        )
+        .map_err(|error| StartError::Access(error.to_string()))?;
         let (sessions, damaged) = (restored.sessions.len(), restored.damaged);
 
         let count = settings::shard_count(&config);
@@ -313,7 +319,11 @@ impl Node {
                     }
                     let mut core = MeshCore::new(mesh, mesh_restored, clock.now(), rand::random());
                     if personal.is_some() {
-                        core.use_leaves(clock.now());
+                        verge_service::mesh::leaves::set_up(
+                            &mut core,
+                            &config.added.mesh,
+                            clock.now(),
+                        );
                     }
                     core.prove_relayed(issuers.prover(config.mesh.verify_relayed));
                     core.obey(Arc::clone(&shared.grants));

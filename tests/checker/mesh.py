@@ -35,7 +35,6 @@ class Mesh:
                 root=root,
                 log_file=log_dir / f"{place.name}.log",
                 disk=Disk(root) if has_disks else None,
-                has_leaves=self.options.leaves,
             )
         for node in self.nodes.values():
             await node.start()
@@ -84,6 +83,8 @@ class Mesh:
             if self.options.strict:
                 settings += ["session.copies=2", "session.copies_promise=strict"]
         seeds = [self.network.ports[it].relay for it in regionals if it != place]
+        if self.options.leaves:
+            settings = ["mesh.topology=leaves", "mesh.neighbours_max=0", *settings]
         return [f"--join={HOST}:{port}" for port in seeds] + [f"--set={it}" for it in settings]
 
 

@@ -41,7 +41,6 @@ class Node:
     root: Path
     log_file: Path
     disk: Disk | None
-    has_leaves: bool
     process: subprocess.Popen[bytes] | None = None
     should_run: bool = False
     # Held by the one fault or operation that may stop and start the process.
@@ -101,7 +100,7 @@ class Node:
     @property
     def env(self) -> dict[str, str]:
         """Inherits nothing, so that no setting or proxy reaches the program."""
-        return {"HOME": str(self.home)} | ({"VERGE_TEST_LEAVES": "1"} if self.has_leaves else {})
+        return {"HOME": str(self.home)}
 
     def check_process(self) -> None:
         if self.should_run and self.process and self.process.poll() is not None:

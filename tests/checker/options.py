@@ -32,7 +32,7 @@ def parse() -> Options:
     add("--fault-secs", type=float, default=12, help="length of the longest fault, up to 20")
     add("--regions", type=int, choices=(1, 2), default=1, help="regions of four nodes")
     add("--strict", action="store_true", help="keep strict session replicas")
-    add("--leaves", action="store_true", help="let units reach only their servers")
+    add("--leaves", action="store_true", help="let units link only to their servers")
     add(
         "--set",
         action="append",

@@ -20,6 +20,7 @@ mod heavy;
 mod land;
 mod large;
 mod leaves;
+mod neighbours;
 mod one_broker;
 mod reach;
 mod region;

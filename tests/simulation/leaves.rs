@@ -21,19 +21,33 @@ fn holds_in(topology: Topology, applies: impl Fn(Family) -> bool) {
     }
 }
 
-#[test]
-fn every_invariant_holds_while_one_server_of_each_region_stays() {
-    holds_in(Topology::TwoServers, |family| !Family::around(BLACKOUTS).contains(&family));
+fn spares_a_server(family: Family) -> bool {
+    !Family::around(BLACKOUTS).contains(&family)
 }
 
 /// A fault of the only server isolates every unit, which the other families do not provide for.
+fn needs_no_spare_server(family: Family) -> bool {
+    family.is_fault_free() || family.is_long_out_of_reach() || !spares_a_server(family)
+}
+
+#[test]
+fn every_invariant_holds_while_one_server_of_each_region_stays() {
+    holds_in(Topology::TwoServers, spares_a_server);
+}
+
 #[test]
 fn every_invariant_holds_without_a_spare_server() {
-    holds_in(Topology::Leaves, |family| {
-        family.is_fault_free()
-            || family.is_long_out_of_reach()
-            || Family::around(BLACKOUTS).contains(&family)
-    });
+    holds_in(Topology::Leaves, needs_no_spare_server);
+}
+
+#[test]
+fn every_invariant_holds_with_neighbours_while_one_server_stays() {
+    holds_in(Topology::NeighboursAndTwoServers, spares_a_server);
+}
+
+#[test]
+fn every_invariant_holds_with_neighbours_without_a_spare_server() {
+    holds_in(Topology::Neighbours, needs_no_spare_server);
 }
 
 #[test]
@@ -53,6 +67,12 @@ fn seeds_that_found_a_fault_with_leaves() {
         let seed = Topology::TwoServers.seed(seed);
         holds_unasked(seed..seed + 1);
     }
+}
+
+#[test]
+fn a_client_that_returns_with_a_token_after_the_server_keeps_its_session() {
+    let seed = Topology::Neighbours.seed(OVERLAPS + 119);
+    holds_unasked(seed..seed + 1);
 }
 
 /// A plan with more units, which have no clients.

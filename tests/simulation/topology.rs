@@ -18,10 +18,20 @@ pub(crate) enum Topology {
     Leaves,
     /// The same, and each region has one more regional node, which the plan leaves alone.
     TwoServers,
+    /// As [`Self::Leaves`], and the units of a region are neighbours.
+    Neighbours,
+    /// As [`Self::TwoServers`], and the units of a region are neighbours.
+    NeighboursAndTwoServers,
 }
 
 impl Topology {
-    const ALL: [Self; 3] = [Self::Full, Self::Leaves, Self::TwoServers];
+    const ALL: [Self; 5] = [
+        Self::Full,
+        Self::Leaves,
+        Self::TwoServers,
+        Self::Neighbours,
+        Self::NeighboursAndTwoServers,
+    ];
 
     pub(crate) fn of(seed: u64) -> Self {
         Self::ALL[(seed / TOPOLOGY_SEEDS) as usize]
@@ -36,11 +46,16 @@ impl Topology {
         self != Self::Full
     }
 
+    pub(crate) fn has_neighbours(self) -> bool {
+        matches!(self, Self::Neighbours | Self::NeighboursAndTwoServers)
+    }
+
     /// Adds the sites that no plan names.
     pub(crate) fn extend(self, sites: &mut Vec<Site>) {
         let regions = BTreeSet::from_iter(sites.iter().map(|site| site.region));
         let spare = |region| Site { role: Role::Regional, region, reads_v2x: false };
-        sites.extend(regions.into_iter().map(spare).filter(|_| self == Self::TwoServers));
+        let has_spare = matches!(self, Self::TwoServers | Self::NeighboursAndTwoServers);
+        sites.extend(regions.into_iter().map(spare).filter(|_| has_spare));
     }
 }
 
@@ -52,11 +67,12 @@ impl Node {
     /// Whether the two are to have links.
     pub(crate) fn is_peer_of(&self, other: &Self) -> bool {
         let leaves = usize::from(self.is_leaf()) + usize::from(other.is_leaf());
-        self.id != other.id && (leaves == 0 || leaves == 1 && self.region == other.region)
+        let links_in_region = leaves == 1 || self.topology.has_neighbours();
+        self.id != other.id && (leaves == 0 || links_in_region && self.region == other.region)
     }
 
     /// Whether this node is to have the other among its members.
     pub(crate) fn knows(&self, other: &Self) -> bool {
-        self.id != other.id && !(self.is_leaf() && other.is_leaf())
+        self.id != other.id && (!(self.is_leaf() && other.is_leaf()) || self.is_peer_of(other))
     }
 }

@@ -75,6 +75,11 @@ impl Maker {
         }
         let crash = at + self.rng.random_range(3 * SECOND..12 * SECOND);
         let away = self.rng.random_range(BLINK) * MS;
+        // A QoS 2 message in flight would be in doubt until the cut heals, which other families cover.
+        let is_in_flight = |at: u64| (crash - 500 * MS..crash + away).contains(&at);
+        self.plan
+            .acts
+            .retain(|(at, act)| !matches!(act, Act::Publish { .. }) || !is_in_flight(*at));
         self.put(crash, Act::Crash { node, down: away });
     }
 

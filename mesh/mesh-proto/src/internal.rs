@@ -4,6 +4,7 @@ pub mod trailer;
 
 pub use crate::crdt::sessions::entry::tombstones::Unsubscribed;
 
+pub use crate::core::neighbours::NeighbourAsk;
 pub use crate::core::starts::{DiskCopies, Starts};
 
 pub use crate::leaves::ContactEvent;

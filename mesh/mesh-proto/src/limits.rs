@@ -317,5 +317,8 @@ pub(crate) const CONTACTS_MAX: usize = 4_096;
 /// Most pairs of a leaf and such a node that a server remembers: about 50 MB.
 pub(crate) const WATCHES_MAX: usize = 1_000_000;
 
+/// Most neighbours that a leaf can ask for.
+pub(crate) const NEIGHBOURS_MAX: u8 = 32;
+
 /// Most servers that pass one frame on: two in the sender's region, and two in the receiver's.
 pub(crate) const ROUTED_HOPS_MAX: u8 = 4;

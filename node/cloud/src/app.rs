@@ -132,9 +132,7 @@ impl App {
 
         let node = NodeView::of(&core_config.info(), lake.to_string());
         let mut core = MeshCore::new(core_config, restored, clock.now(), rand::random());
-        if verge_service::mesh::leaves::are_used() {
-            core.use_leaves(clock.now());
-        }
+        verge_service::mesh::leaves::set_up(&mut core, &config.added.mesh, clock.now());
         let fleet = trust.restore(&mut core, &store, managed, &config)?;
         let store = Arc::new(store);
         let (stop_tasks, tasks_stopped) = watch::channel(false);

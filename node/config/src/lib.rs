@@ -34,6 +34,7 @@ pub mod security;
 mod tables;
 pub mod text;
 pub mod things;
+mod topology;
 mod typed;
 pub mod v2x;
 
@@ -42,6 +43,7 @@ pub mod v2x;
 pub mod internal {
     pub use crate::added::Added;
     pub use crate::configuration::Configuration;
+    pub use crate::topology::{AddedAuth, AddedMesh, AddedRetained, Topology};
 }
 
 pub use check::check;

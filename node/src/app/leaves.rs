@@ -2,11 +2,10 @@
 
 use verge_access::directory::copies::groups_of;
 use verge_broker_core::shared::NodeShared;
-use verge_config::Config;
+use verge_config::internal::{Configuration, Topology};
 use verge_mesh_proto::MeshCore;
 use verge_mesh_proto::internal::StoredCopies;
 use verge_model::Role;
-use verge_service::mesh::leaves::{self, Pins};
 use verge_storage::{Store, StoreError};
 
 use crate::access::Access;
@@ -25,22 +24,22 @@ pub(super) enum Personal {
 
 /// `None` if the mesh has no leaves. Call it before any session is restored and any policy is made.
 pub(super) fn prepare(
-    config: &Config,
+    config: &Configuration,
     shared: &NodeShared,
     (access, hub): (&Access, &HubMailbox),
     store: &dyn Store,
 ) -> Result<Option<Personal>, StoreError> {
-    if !config.mesh.is_on() || !leaves::are_used() {
+    if !config.mesh.is_on() || config.added.mesh.topology == Topology::Full {
         return Ok(None);
     }
-    let (Pins { filters, roles, .. }, stored) = (leaves::pins(), StoredCopies::load(store)?);
+    let stored = StoredCopies::load(store)?;
     shared.use_leaves(config.node.role);
-    shared.pin_retained(filters);
+    shared.pin_retained(config.added.retained.pinned_filters.clone());
     Ok(Some(match config.node.role {
         Role::Rsu if config.settings.issuers.contains(&config.node.id) => Personal::Replicated,
         Role::Rsu => {
             access.fetch_through(hub.clone());
-            Personal::Fetched { pinned_roles: roles, stored }
+            Personal::Fetched { pinned_roles: config.added.auth.pinned_roles.clone(), stored }
         }
         Role::Regional | Role::Cloud => Personal::Served(stored),
     }))

@@ -44,6 +44,9 @@ pub(super) struct InitArgs {
     /// The node's region
     #[arg(long, value_name = "NAME", default_value = "default")]
     region: String,
+    /// Whether units link to all nodes, or only to regional nodes and neighbours
+    #[arg(long, value_parser = ["full", "leaves"], default_value = "full")]
+    topology: String,
     /// Client listener of every node; repeatable
     #[arg(long, value_name = "URL", default_value = "tls://0.0.0.0:8883")]
     listen: Vec<String>,
@@ -117,7 +120,7 @@ fn configuration(args: &InitArgs, dir: &Path) -> io::Result<String> {
         (None, Endpoint::Name(name)) => format!("0.0.0.0:{}", name.port),
     };
     let passphrase = args.key_passphrase_file.as_deref().map(path).transpose()?;
-    let InitArgs { node_id, advertise, admin, .. } = args;
+    let InitArgs { node_id, advertise, admin, topology, .. } = args;
     Ok(format!(
         r#"# The values of `verge ctl config`, among them listeners, auth and authz, override this file.
 
@@ -130,6 +133,7 @@ data_dir = {data}
 [mesh]
 listen = "{listen}"
 advertise = "{advertise}"
+topology = "{topology}"
 ca = {authorities}
 
 [settings]

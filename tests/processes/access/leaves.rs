@@ -17,7 +17,7 @@ fn region(site: &Site, toml: &str) -> [Node; 2] {
     let start = |name, role, join: &[&Node]| {
         let mut node = site.mesh_node(name, role, join);
         node.args(["--config", &site.configure(name, toml)]);
-        let node = node.env("VERGE_TEST_LEAVES", "1").env("VERGE_TEST_PINNED_ROLES", "signal");
+        let node = node.with(["mesh.topology=leaves", "auth.pinned_roles=signal"]);
         node.with(["settings.issuers=r"]).started()
     };
     let server = start("r", "regional", &[]);

@@ -53,11 +53,11 @@ fn a_cut_off_unit_keeps_messages_for_a_subscription_that_it_cannot_know_through_
     operator.connect_patiently(country.nodes[0].mqtt);
     operator.subscribe("reports", QoS::ExactlyOnce);
     pause(millis(1_000));
-    send(&mut vehicle, "reports", 10..500);
+    (10..500).step_by(70).for_each(|first| send(&mut vehicle, "reports", first..first + 70));
     country.nodes[1].kill();
     country.nodes[1].start();
     vehicle.connect_patiently(country.nodes[1].mqtt);
-    send(&mut vehicle, "reports", 500..1_000);
+    (500..1_000).step_by(100).for_each(|first| send(&mut vehicle, "reports", first..first + 100));
     country.relay.around(1, Way::CLEAR);
     expect(&mut operator, 10..1_000);
     assert_eq!(country.nodes[1].metric("verge_late_routes_missed_total", ""), 0);

@@ -11,8 +11,8 @@ use crate::time::{millis, pause, until};
 /// A regional node and three units.
 fn region<const N: usize>(site: &Site, settings: [&str; N]) -> [Node; 4] {
     let start = |name, role, join: &[&Node]| {
-        let node = site.mesh_node(name, role, join).env("VERGE_TEST_PINNED_FILTERS", "map/#");
-        node.env("VERGE_TEST_LEAVES", "1").with(settings).started()
+        let node = site.mesh_node(name, role, join).with(["retained.pinned_filters=map/#"]);
+        node.with(["mesh.topology=leaves", "mesh.neighbours_max=0"]).with(settings).started()
     };
     let r = start("r", "regional", &[]);
     let [a, b, c] = ["a", "b", "c"].map(|name| start(name, "rsu", &[&r]));
@@ -95,6 +95,41 @@ fn a_unit_keeps_pinned_values_up_to_date_and_they_take_no_room_from_its_own() {
     reader.subscribe("#", AtLeastOnce);
     let topics = std::collections::BTreeSet::from_iter((0..3).map(|_| reader.next().topic));
     assert_eq!(Vec::from_iter(topics), ["map/1", "map/3", "phase"]);
+}
+
+#[test]
+fn a_subscriber_gets_the_retained_values_that_its_unit_has_no_room_for() {
+    let site = Site::new();
+    let [r, _a, mut b, _c] = region(&site, []);
+    let mut writer = client("writer", &r);
+    (0..20)
+        .for_each(|number| writer.publish_with(&format!("sign/{number}"), "x", AtLeastOnce, true));
+    writer.settle();
+    b.terminate();
+    b.args(["--set", "retained.messages_max=2"]);
+    b.start();
+    linked(&[&r, &b]);
+    let mut reader = client("reader", &b);
+    reader.subscribe("sign/#", AtLeastOnce);
+    let values = (0..20).map(|_| reader.next()).filter(|it| it.retain).map(|it| it.topic);
+    assert_eq!(std::collections::BTreeSet::from_iter(values).len(), 20);
+    reader.work(millis(300));
+    assert_eq!(reader.take(), None);
+}
+
+#[test]
+fn a_node_of_another_topology_is_refused_and_one_that_has_joined_keeps_its_own() {
+    let site = Site::new();
+    let [r, mut a, ..] = region(&site, []);
+    let mut other = site.mesh_node("other", "rsu", &[&r]).started();
+    until("it says why", || other.log().contains("mesh.topology must be the same at all nodes"));
+    other.terminate();
+    other.args(["--set", "mesh.topology=leaves"]);
+    other.start();
+    linked(&[&r, &other]);
+    a.terminate();
+    a.args(["--set", "mesh.topology=full"]);
+    assert!(a.refuses_to_start().contains("has joined a mesh of the topology \"leaves\""));
 }
 
 #[test]

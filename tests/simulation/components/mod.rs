@@ -52,7 +52,8 @@ fn components_hold_with_leaves() {
         |family: Family| !family.is_wide() && !Family::around(BLACKOUTS).contains(&family);
     let seeds =
         seeds().filter(|seed| Topology::of(*seed) == Topology::Full && applies(Family::of(*seed)));
-    hold_for(seeds.step_by(sample).map(|seed| Topology::TwoServers.seed(seed)));
+    let topologies = [Topology::TwoServers, Topology::NeighboursAndTwoServers].into_iter().cycle();
+    hold_for(seeds.step_by(sample).zip(topologies).map(|(seed, topology)| topology.seed(seed)));
 }
 
 /// One seed of each family in each range, or those that the environment names.

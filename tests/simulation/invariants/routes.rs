@@ -28,11 +28,19 @@ pub(super) fn unsettled(world: &mut World) -> Option<String> {
         let Some(process) = &node.process else { continue };
         let core = process.hub.core();
         if node.is_leaf() {
-            // It is told only of the groups of its own clients.
+            // It is told only of its neighbours' routes, and of the groups of its own clients.
             let own = |filter: &str| {
                 core.own_routes().any(|route| route.starts_with(GROUP) && filter.ends_with(route))
             };
-            let mut told = core.remote_routes().chain(core.region_routes());
+            let neighbours = BTreeSet::from_iter(core.linked_neighbours());
+            for (origin, _, own) in routes.iter().filter(|it| neighbours.contains(&it.0.key())) {
+                let of = core.remote_routes().filter(|(key, _)| *key == origin.key());
+                if *own != of.map(|(_, filter)| filter.to_string()).collect() {
+                    return Some(format!("{} lacks routes of its neighbour {origin}", node.id));
+                }
+            }
+            let of_others = core.remote_routes().filter(|(key, _)| !neighbours.contains(key));
+            let mut told = of_others.chain(core.region_routes());
             if let Some((_, filter)) = told.find(|(_, filter)| !own(filter)) {
                 return Some(format!("the leaf {} knows of {filter}", node.id));
             }

@@ -379,7 +379,14 @@ impl World {
 
     /// How many there are to be among the nodes that were not lost for good.
     pub(crate) fn links_due(&self) -> usize {
-        self.living().map(|node| self.living().filter(|other| node.is_peer_of(other)).count()).sum()
+        let of = |node: &Node| self.living().filter(|other| node.is_peer_of(other)).count();
+        // No node relays a link between neighbours.
+        let are_neighbours = |(a, b): &(usize, usize)| {
+            let (a, b) = (&self.nodes[*a], &self.nodes[*b]);
+            a.is_leaf() && b.is_leaf() && a.is_peer_of(b) && !a.is_lost && !b.is_lost
+        };
+        let unlinked = 2 * self.network.apart.into_iter().filter(are_neighbours).count();
+        self.living().map(of).sum::<usize>() - unlinked
     }
 
     /// The nodes that were not lost for good.

@@ -20,7 +20,7 @@ pub(crate) struct Network {
     /// Kinds of links that cannot stand, by pair.
     cut: BTreeSet<(usize, usize, LinkKind)>,
     /// Two nodes that never have a link.
-    apart: Option<(usize, usize)>,
+    pub(crate) apart: Option<(usize, usize)>,
     /// What travels in order arrives in order: the last arrival of each lane of each direction.
     busy_until: BTreeMap<(usize, usize, u8), u64>,
     /// Until when what one node says does not reach another: frames wait, datagrams are lost.

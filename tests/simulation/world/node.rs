@@ -274,6 +274,7 @@ impl Node {
 
         if self.topology.has_leaves() {
             core.use_leaves(now);
+            core.take_neighbours(if self.topology.has_neighbours() { u8::MAX } else { 0 });
         }
         shared.grants.configure(self.issuer.as_slice(), self.enforces_grants);
         core.obey(Arc::clone(&shared.grants));

@@ -28,7 +28,9 @@ impl MeshCore {
     #[doc(hidden)]
     pub fn backup_candidates(&self) -> impl Iterator<Item = NodeKey> {
         let reached = |node| {
-            self.membership.is_up(node)
+            // The next owner of a session asks no neighbour of this leaf for its replica.
+            self.membership.keeps_link_to(node)
+                && self.membership.is_up(node)
                 && LinkKind::ALL.into_iter().all(|kind| self.fx.established(node, kind))
         };
         let candidates = self.membership.brokers();

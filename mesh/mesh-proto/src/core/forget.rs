@@ -13,7 +13,9 @@ impl MeshCore {
     /// linked, or not known.
     pub fn forget_node(&mut self, node: NodeKey) -> bool {
         let linked = LinkKind::ALL.into_iter().any(|kind| self.fx.established(node, kind));
-        if linked || !self.forget(node) {
+        // Only servers know what a leaf holds.
+        let is_for_servers = self.is_own_leaf() && self.membership.is_leaf(node);
+        if linked || is_for_servers || !self.forget(node) {
             return false;
         }
         let peers = self.fx.peers(LinkKind::Fast).filter(|peer| !self.membership.is_leaf(*peer));

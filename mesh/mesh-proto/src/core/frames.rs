@@ -40,6 +40,10 @@ impl MeshCore {
                 self.take_roster(peer, listings, now);
                 Ok(())
             }
+            Ok(Some(LinkFrame::Neighbours(frame))) => {
+                self.take_neighbours_frame(peer, frame, now);
+                Ok(())
+            }
             Ok(Some(LinkFrame::Routed(routed))) => self.take_routed(peer, routed, now),
             Ok(Some(LinkFrame::Leaf(body))) => return self.take_leaf_frame(peer, body),
             Ok(Some(LinkFrame::Personal(body))) => self.take_personal(peer, &body),
@@ -210,6 +214,9 @@ impl MeshCore {
                 self.registry.handle_leaf_beginnings(known, fx);
             }
             Frame::Beginnings(known) => self.registry.handle_beginnings(known),
+            Frame::LookupAsk(ask) if fx.routing.neighbours.contains(&peer) => {
+                self.take_neighbour_ask(peer, ask);
+            }
             Frame::LookupAsk(ask) => self.registry.handle_ask(peer, ask, now.mono, fx),
             Frame::LookupReply(reply) => self.registry.handle_reply(peer, reply, fx),
             Frame::GroupDigests(digests) => self.registry.handle_groups(peer, digests, fx),

@@ -1,9 +1,10 @@
 //! What the hub of a [leaf](crate::leaves) or its server tells and asks the core.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use verge_model::{Incarnation, Millis, NodeKey, Now, Role};
+use verge_model::{Class, Incarnation, Millis, NodeKey, Now, Role};
 
 use super::MeshCore;
 use super::leaves::Leaves;
@@ -25,10 +26,38 @@ impl MeshCore {
             self.registry.know_few_nodes();
             self.refresh_homes();
         }
+        Vec::from_iter(self.membership.neighbours())
+            .into_iter()
+            .for_each(|it| self.place_contact(it));
         for node in Vec::from_iter(self.membership.infos().map(NodeInfo::key)) {
             self.review_reach(node);
         }
         self.settle();
+    }
+
+    /// Sets how often the driver is to probe an idle link of a leaf.
+    #[doc(hidden)]
+    pub fn probe_idle_links_every(&mut self, period: Duration) {
+        self.leaves.iter_mut().for_each(|leaves| leaves.idle_probe_period = Some(period));
+    }
+
+    /// See [`Self::probe_idle_links_every`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn idle_probe_period(&self) -> Option<Duration> {
+        self.leaves.as_ref()?.idle_probe_period
+    }
+
+    /// Refuses a peer whose handshake has these features if its topology is another.
+    pub(super) fn check_topology(&self, features: Features) -> Result<(), String> {
+        let name = |has_leaves| if has_leaves { "leaves" } else { "full" };
+        match (name(features.has(Features::LEAVES)), name(self.leaves.is_some())) {
+            (theirs, ours) if theirs == ours => Ok(()),
+            (theirs, ours) => Err(format!(
+                "mesh.topology must be the same at all nodes, but is \"{ours}\" at {} and \"{theirs}\" at its peer",
+                self.own.node_id
+            )),
+        }
     }
 
     /// Whether a node is a leaf. It may be this one.
@@ -87,6 +116,15 @@ impl MeshCore {
         let round = self.leaves.as_mut().map_or(0, |leaves| leaves.fences.ask());
         self.settle();
         round
+    }
+
+    /// Keeps this leaf's messages of a class from its servers, or lets them go again.
+    #[doc(hidden)]
+    pub fn hold_upward(&mut self, class: Class, is_held: bool) {
+        let Some(leaves) = &mut self.leaves else { return };
+        if std::mem::replace(&mut leaves.held[class as usize], is_held) && !is_held {
+            self.settle();
+        }
     }
 
     /// See [`Self::ask_fence`].

@@ -1,11 +1,13 @@
 //! Keeps track of how [leaves](crate::leaves) and their servers reach each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
-use verge_model::{Incarnation, Millis, NodeKey, Now, Role};
+use verge_model::{Class, Incarnation, Millis, NodeKey, Now, Role};
 
 use super::MeshCore;
+use super::neighbours::{NeighbourAsk, Pairs};
 use crate::config::NodeInfo;
 use crate::leaves::{ContactEvent, Contacts, Fences, Hop, LeafRoutes, Report, Watches};
 use crate::limits::ROSTER_LISTINGS_MAX;
@@ -24,6 +26,13 @@ pub(super) struct Leaves {
     /// At a server, how each node is reached, as its watchers were told.
     reaches: BTreeMap<NodeKey, Report>,
     pub(super) fences: Fences,
+    pub(super) pairs: Pairs,
+    pub(super) neighbours_max: u8,
+    pub(super) idle_probe_period: Option<Duration>,
+    /// The last question of a neighbour, for the hub.
+    pub(super) asked: Option<NeighbourAsk>,
+    /// By class, whether this leaf gives its servers no messages for now.
+    pub(super) held: [bool; Class::LOGS.len()],
     /// The last frame for the hub, and its sender.
     pub(super) received: Option<(NodeKey, Bytes)>,
     started: Millis,
@@ -40,6 +49,11 @@ impl Leaves {
             links: BTreeMap::new(),
             reaches: BTreeMap::new(),
             fences: Fences::default(),
+            pairs: Pairs::default(),
+            neighbours_max: 0,
+            idle_probe_period: None,
+            asked: None,
+            held: <_>::default(),
             received: None,
             started: now.mono,
             now,
@@ -48,6 +62,11 @@ impl Leaves {
 
     fn link(&self, node: NodeKey) -> Report {
         self.links.get(&node).copied().unwrap_or(Report::new(Reach::Unlinked, 0, self.started))
+    }
+
+    /// The leaves that are told how a node is reached.
+    fn watchers(&self, node: NodeKey) -> BTreeSet<NodeKey> {
+        self.watches.watchers(node).into_iter().chain(self.pairs.of(node).iter().copied()).collect()
     }
 
     /// The server through which a node is reached best, unless that is this node's own link.
@@ -96,6 +115,9 @@ impl MeshCore {
             leaves.watches.link_up(peer);
             self.fx.routing.leaves.insert(peer);
         }
+        if self.membership.is_neighbour(peer) {
+            self.fx.routing.neighbours.insert(peer);
+        }
         if self.serves_leaves() {
             let all = self.membership.infos().map(NodeInfo::key);
             let listed = all.filter(|node| self.is_listed_to(*node, peer));
@@ -105,6 +127,7 @@ impl MeshCore {
             }
         }
         self.note_link_state(peer, Reach::Linked);
+        self.neighbours_link_up(peer);
     }
 
     pub(super) fn leaf_link_down(&mut self, peer: NodeKey) {
@@ -112,6 +135,7 @@ impl MeshCore {
         leaves.watches.link_down(peer);
         leaves.routes.link_down(peer);
         self.fx.routing.leaves.remove(&peer);
+        self.fx.routing.neighbours.remove(&peer);
         // A leaf makes no reports, and thousands of them may go at once.
         let is_leaf = self.membership.is_leaf(peer);
         let reported = if is_leaf { Vec::new() } else { leaves.contacts.withdraw_reports(peer) };
@@ -130,16 +154,20 @@ impl MeshCore {
         let is_server = !self.membership.is_leaf(peer);
         // That a server is silent for a moment is news only to the leaves that watch it.
         if self.serves_leaves() && (!is_server || before.reach.min(reach) == Reach::Unlinked) {
-            let listing = self.own_listing(peer);
-            let linked = self.fx.peers(LinkKind::Fast);
-            for to in Vec::from_iter(linked.filter(|to| self.is_listed_to(peer, *to))) {
-                self.send_roster(to, vec![listing.clone()]);
-            }
+            self.list_to_all(peer);
         }
         self.choose_uplink();
         self.review_reach(peer);
         let behind = self.leaves.iter().filter(|_| is_server).flat_map(|it| it.contacts.nodes());
         Vec::from_iter(behind).into_iter().for_each(|node| self.review_reach(node));
+    }
+
+    /// Reports this server's link to a node to all peers that it concerns.
+    pub(super) fn list_to_all(&mut self, node: NodeKey) {
+        let (listing, linked) = (self.own_listing(node), self.fx.peers(LinkKind::Fast));
+        for to in Vec::from_iter(linked.filter(|to| self.is_listed_to(node, *to))) {
+            self.send_roster(to, vec![listing.clone()]);
+        }
     }
 
     /// Takes what a server says of other nodes.
@@ -155,11 +183,23 @@ impl MeshCore {
             {
                 continue;
             }
+            if listing.has_departed && self.is_own_leaf() {
+                self.membership.set_neighbour(node, false, now.mono, &mut self.fx);
+                self.drop_strangers(now.mono);
+            }
+            let neighbours_max = listing.neighbours_max.filter(|_| self.serves_leaves());
             let is_server = listing.info.as_ref().is_some_and(|info| info.role != Role::Rsu);
             let is_guest = self.is_own_leaf() && !is_server && !self.membership.is_listed(node);
             match is_guest {
                 true => self.take_guest(listing, now.mono),
                 false => self.membership.take_listed(&listing, now.mono, &mut self.fx),
+            }
+            if let Some(count) = neighbours_max {
+                // Its own word on a link is the later one.
+                if reach != Reach::Unlinked || self.membership.neighbours_max(node).is_none() {
+                    self.membership.note_neighbours_max(node, count, &mut self.fx);
+                    self.review_pairs();
+                }
             }
             let is_known = is_guest || self.membership.is_listed(node);
             if let Some(leaves) = self.leaves.as_mut().filter(|_| is_known) {
@@ -182,7 +222,8 @@ impl MeshCore {
 
     /// Tells the leaves that deal with a node that it was decommissioned.
     pub(super) fn tell_watchers_of_departure(&mut self, node: NodeKey) {
-        let watchers = self.leaves.as_ref().map(|leaves| leaves.watches.watchers(node));
+        let watchers = self.leaves.as_ref().map(|leaves| leaves.watchers(node));
+        self.review_pairs();
         for leaf in watchers.into_iter().flatten() {
             self.send_roster(leaf, vec![self.own_listing(node)]);
         }
@@ -210,14 +251,17 @@ impl MeshCore {
 
     /// Tells a leaf of a node, unless it was told lately.
     pub(super) fn introduce(&mut self, leaf: NodeKey, node: NodeKey) {
-        let Some(leaves) = self.leaves.as_mut().filter(|_| node != leaf && node != self.own.key())
-        else {
-            return;
-        };
+        let is_due = node != leaf && node != self.own.key() && !self.is_own_leaf();
+        let Some(leaves) = self.leaves.as_mut().filter(|_| is_due) else { return };
         if leaves.watches.renew(leaf, node, leaves.now.mono) {
-            let report = leaves.reaches.get(&node).copied().unwrap_or(leaves.link(node));
-            self.send_roster(leaf, vec![self.listing(node, report)]);
+            self.send_roster(leaf, vec![self.reach_listing(node)]);
         }
+    }
+
+    /// How a node is reached through this server, on any way.
+    pub(super) fn reach_listing(&self, node: NodeKey) -> Listing {
+        let known = self.leaves.as_ref().and_then(|leaves| leaves.reaches.get(&node));
+        known.map_or_else(|| self.own_listing(node), |report| self.listing(node, *report))
     }
 
     /// What this node knows of a member or guest.
@@ -236,7 +280,7 @@ impl MeshCore {
         }
     }
 
-    fn place_contact(&mut self, node: NodeKey) {
+    pub(super) fn place_contact(&mut self, node: NodeKey) {
         let Some(info) = self.contact_info(node) else { return };
         let (region, is_home) = (region_key(&info.region), info.role == Role::Regional);
         match info.region == self.own.region {
@@ -269,6 +313,7 @@ impl MeshCore {
             node,
             info: self.membership.info(node).cloned(),
             is_leaf: self.membership.is_leaf(node),
+            neighbours_max: self.membership.neighbours_max(node),
             has_departed: self.membership.has_departed(node),
             reach: report.reach,
             silent_ms: report.silent_ms(now),
@@ -282,7 +327,7 @@ impl MeshCore {
     /// A leaf keeps its uplink while no other server is reached better.
     fn choose_uplink(&mut self) {
         let Some(leaves) = self.leaves.as_ref().filter(|_| self.is_own_leaf()) else { return };
-        let (before, own) = (self.fx.routing.uplink, self.own.key());
+        let (before, own, now) = (self.fx.routing.uplink, self.own.key(), leaves.now.mono);
         let servers = self.membership.candidates().into_iter().map(|candidate| candidate.node);
         let uplink = servers
             .filter(|server| leaves.link(*server).reach != Reach::Unlinked)
@@ -296,6 +341,9 @@ impl MeshCore {
             leaves.contacts.nodes().into_iter().for_each(|node| self.review_reach(node));
         }
         self.fx.routing.uplink = uplink;
+        if uplink.is_none() && before.is_some() {
+            self.membership.redial_neighbours(now, &self.fx);
+        }
     }
 
     /// Works out how a node is reached, and tells all who depend on that.
@@ -333,7 +381,7 @@ impl MeshCore {
         if !is_leaf && before.is_none_or(|before| before.reach != best.reach) {
             let report = before.map_or(best, |before| before.then(best));
             leaves.reaches.insert(node, report);
-            for leaf in leaves.watches.watchers(node) {
+            for leaf in leaves.watchers(node) {
                 self.send_roster(leaf, vec![self.listing(node, report)]);
             }
         }

@@ -123,6 +123,7 @@ impl MeshCore {
             .validate(&self.own, self.version_max)
             .and_then(|()| if self.settings.is_revoked(key) { Err(REVOKED.into()) } else { Ok(()) })
             .and_then(|()| if is_copy { Err(COPIED.into()) } else { Ok(()) })
+            .and_then(|()| self.check_topology(features))
             .and_then(|()| self.membership.check(peer, &hello.info))
             .and_then(|()| self.grants().admit(&hello.info).map_err(|it| it.to_string()))
             .and_then(|()| self.check_life(key, kind, &hello.info, now));
@@ -268,6 +269,8 @@ impl MeshCore {
                 self.fx.send(peer, Lane::Control, &Frame::Clock(now.mono.0));
                 self.own_routes.peer_up(peer, routes);
                 self.flushes.peer_up(peer);
+            } else if self.membership.is_neighbour(peer) {
+                self.own_routes.peer_up(peer, routes);
             }
             self.ask_source_again(peer);
             let keepers = |client: &_| super::keepers(&self.registry, client);

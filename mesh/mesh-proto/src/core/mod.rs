@@ -28,6 +28,7 @@ mod grants;
 mod leaf_commands;
 mod leaves;
 mod links;
+pub(crate) mod neighbours;
 mod new_disk;
 mod relay;
 mod relay_pace;
@@ -41,7 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use smallvec::SmallVec;
-use verge_model::{ClientKey, Incarnation, Millis, NodeKey, Now, Role};
+use verge_model::{Class, ClientKey, Incarnation, Millis, NodeKey, Now, Role};
 
 pub use self::commands::PeerSnapshot;
 pub use self::copies::LogPlace;
@@ -296,6 +297,7 @@ impl MeshCore {
         self.review_grants(now);
         self.review_own_wills(now.mono);
         self.seek_ways(now);
+        self.choose_pairs(now.mono);
         self.watch_wills(now.mono);
         if self.repair_due <= now.mono {
             self.repair_due = now.mono + REPAIR_PERIOD;
@@ -303,6 +305,7 @@ impl MeshCore {
             self.tell_clock(now);
             self.collect_garbage(now.mono);
             self.expire_contacts(now.mono);
+            self.drop_strangers(now.mono);
         }
         self.settle();
     }
@@ -319,6 +322,7 @@ impl MeshCore {
             self.receivers.poll_timeout(),
             self.regions.poll_timeout(),
             self.settings.poll_timeout(),
+            self.leaves.as_ref().and_then(|leaves| leaves.pairs.poll_timeout()),
         ];
         others.into_iter().flatten().fold(own, Millis::min)
     }
@@ -364,9 +368,12 @@ impl MeshCore {
         }
         self.senders.push(self.membership.others(), &mut self.fx);
         self.receivers.push_due(&mut self.fx);
-        let Self { regions, senders, .. } = self;
+        let Self { regions, senders, leaves, .. } = self;
         let waits = |node, class| senders.pending_of(node, class);
-        let via = |region, class| regions.ways().in_order(region, class);
+        let is_held =
+            |class: Class| leaves.as_ref().is_some_and(|leaves| leaves.held[class as usize]);
+        let via =
+            |region, class| regions.ways().in_order(region, class).filter(|_| !is_held(class));
         self.carries.push(via, waits, &mut self.fx);
         self.sweep();
         self.flush_logs();

@@ -100,6 +100,11 @@ impl Contacts {
         self.guests.iter().filter(|(_, guest)| is_outdated(guest)).map(|(node, _)| *node).collect()
     }
 
+    /// A guest has become a member.
+    pub(crate) fn adopt(&mut self, node: NodeKey) {
+        self.guests.remove(&node);
+    }
+
     pub(crate) fn guest(&self, node: NodeKey) -> Option<&NodeInfo> {
         self.guests.get(&node)?.info.as_ref()
     }
@@ -225,6 +230,7 @@ mod tests {
             node: NodeKey(node),
             info: None,
             is_leaf: true,
+            neighbours_max: None,
             has_departed: false,
             reach: Reach::Linked,
             silent_ms: 0,

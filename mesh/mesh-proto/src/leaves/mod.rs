@@ -1,7 +1,7 @@
 //! Units as leaves of their regional nodes (`docs/adr/0032-units-are-leaves.md`).
 //!
-//! A *leaf* links only to its region's *servers*, the regional nodes, and to the cloud tier. It takes no
-//! part in SWIM, holds no other node's routes and is no registry replica.
+//! A *leaf* links only to its region's *servers*, the regional nodes, to the cloud tier, and to a few
+//! [neighbours](pairs). It takes no part in SWIM, holds only its neighbours' routes and is no registry replica.
 //!
 //! ```text
 //! leaf a                       server                        leaf b
@@ -18,10 +18,11 @@
 //! | [`Watches`] | server | which leaves were lately told of which nodes |
 //! | [`LeafRoutes`] | server | the routes that each leaf is told |
 //!
-//! `core/leaves.rs` and `core/routed.rs` connect them to the rest of the core.
+//! `core/leaves.rs`, `core/neighbours.rs` and `core/routed.rs` connect them to the rest of the core.
 
 mod contacts;
 mod fences;
+pub(crate) mod pairs;
 mod routes;
 mod routing;
 mod watches;

@@ -22,6 +22,8 @@ pub(crate) struct Routing {
     hops: BTreeMap<NodeKey, Hop>,
     /// The leaves whose fast link is established.
     pub(crate) leaves: BTreeSet<NodeKey>,
+    /// Those of them that are neighbours of this one.
+    pub(crate) neighbours: BTreeSet<NodeKey>,
     /// Answers for leaves, which first have to be told of the nodes that these name.
     pub(crate) replies: Vec<(NodeKey, LookupReply)>,
 }

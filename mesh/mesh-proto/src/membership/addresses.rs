@@ -25,7 +25,7 @@ impl Membership {
         if own != self.swim.identity().addr {
             self.swim.move_to(own, now);
             self.announce_due = now;
-            self.dialer.hurry(now);
+            self.dialer.hurry(now, |_| true);
             self.pump(now, fx);
         }
         let wanted: BTreeSet<SocketAddr> =

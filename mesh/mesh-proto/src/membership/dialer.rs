@@ -73,9 +73,9 @@ impl Dialer {
         self.targets.remove(&target);
     }
 
-    /// All targets are due, and waited for as if they were new.
-    pub(crate) fn hurry(&mut self, now: Millis) {
-        for attempt in self.targets.values_mut() {
+    /// These targets are due, and waited for as if they were new.
+    pub(crate) fn hurry(&mut self, now: Millis, applies: impl Fn(Target) -> bool) {
+        for (_, attempt) in self.targets.iter_mut().filter(|(target, _)| applies(**target)) {
             (attempt.due, attempt.backoff_millis) = (now, 0);
             self.next = Some(now);
         }
@@ -85,14 +85,14 @@ impl Dialer {
     pub(crate) fn take_due(
         &mut self,
         now: Millis,
-        mut waits: impl FnMut(Target) -> Waits,
+        mut waits: impl FnMut(Target, u32) -> Waits,
     ) -> Vec<(Target, u32)> {
         if self.next.is_none_or(|next| next > now) {
             return Vec::new();
         }
         let mut due = Vec::new();
         for (target, attempt) in self.targets.iter_mut().filter(|(_, attempt)| attempt.due <= now) {
-            let Waits { min, max } = waits(*target);
+            let Waits { min, max } = waits(*target, attempt.attempts);
             attempt.backoff_millis = (attempt.backoff_millis * 2).min(millis(max)).max(millis(min));
             let wait = self.rng.random_range(attempt.backoff_millis / 2..=attempt.backoff_millis);
             attempt.due = Millis(now.0 + wait);
@@ -133,8 +133,8 @@ mod tests {
         dialer.want(target, Millis(0));
         let (mut now, mut waits) = (Millis(0), Vec::new());
         for attempt in 0..14 {
-            assert_eq!(dialer.take_due(now, |_| Waits::USUAL), [(target, attempt)]);
-            assert_eq!(dialer.take_due(now, |_| Waits::USUAL), []);
+            assert_eq!(dialer.take_due(now, |_, _| Waits::USUAL), [(target, attempt)]);
+            assert_eq!(dialer.take_due(now, |_, _| Waits::USUAL), []);
             let due = dialer.poll_timeout().unwrap();
             waits.push(due.0 - now.0);
             now = due;

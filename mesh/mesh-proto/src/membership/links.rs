@@ -19,11 +19,17 @@ const JOIN_REPORT_ATTEMPTS: u32 = 5;
 /// In a large region the other node's dial waits for its turn, and a second one would waste a handshake.
 const DIAL_COURTESY_AMONG_MANY: Duration = Duration::from_secs(3);
 
+/// Within how long of each other two neighbours usually hear of their pair.
+const NEIGHBOUR_TOLD: Duration = Duration::from_millis(200);
+
 impl Membership {
     /// A member is to be linked, by one of the two first.
     pub(super) fn want_links(&mut self, node: NodeKey, now: Millis, fx: &Effects) {
-        let Some(member) = self.members.get(&node) else { return };
-        if self.left || !member.is_dialled() || !self.is_peer(member) {
+        let Some(member) = self.members.get(&node).filter(|_| !self.left) else { return };
+        if member.vicinity.is_neighbour() {
+            return self.want_neighbour(node, now, fx);
+        }
+        if !member.is_dialled() || !self.is_peer(member) {
             return;
         }
         let first = self.own.dials_only || self.roster.is_leaf || self.own.node_id < member.node_id;
@@ -35,6 +41,21 @@ impl Membership {
         }
         for kind in LinkKind::ALL {
             self.dialer.want(Target::Member(node, kind), due);
+        }
+    }
+
+    /// The bulk link follows the fast one, so that a neighbour out of reach costs one attempt.
+    fn want_neighbour(&mut self, node: NodeKey, now: Millis, fx: &Effects) {
+        let Some(info) = self.info(node).filter(|info| !info.dials_only) else { return };
+        let is_first = self.own.dials_only || self.own.node_id < info.node_id;
+        let due = if is_first { now } else { now + DIAL_COURTESY };
+        match fx.established(node, LinkKind::Fast) {
+            true => {
+                self.dialer.drop_target(Target::Member(node, LinkKind::Fast));
+                self.dialer.want(Target::Member(node, LinkKind::Bulk), due);
+            }
+            // It may not have been told of this one yet.
+            false => self.dialer.want(Target::Member(node, LinkKind::Fast), due + NEIGHBOUR_TOLD),
         }
     }
 
@@ -59,7 +80,12 @@ impl Membership {
     pub(super) fn note_link(&mut self, peer: NodeKey, now: Millis, fx: &Effects) {
         if !fx.established(peer, LinkKind::Bulk) && fx.peers(LinkKind::Fast).eq([peer]) {
             self.came = now;
-            self.dialer.hurry(now);
+            let is_untried =
+                |node| self.members.get(&node).is_some_and(|it| it.vicinity.is_untried());
+            self.dialer.hurry(
+                now,
+                |target| !matches!(target, Target::Member(node, _) if is_untried(node)),
+            );
         }
     }
 
@@ -71,10 +97,12 @@ impl Membership {
         let times = u32::try_from(self.members.len().div_ceil(DIALLERS_AT_ONCE)).unwrap_or(1);
         let Waits { min, max } = Waits::USUAL;
         let among_many = Waits { min: min.max(self.restraint(now, fx)), max: max * times };
-        let is_one_of_many = |node| self.members.get(&node).is_some_and(Member::is_one_of_many);
-        let due = self.dialer.take_due(now, |target| match target {
-            Target::Member(node, _) if is_one_of_many(node) => among_many,
-            Target::Member(..) | Target::Join(_) => Waits::USUAL,
+        let has_uplink = self.has_uplink(fx);
+        let due = self.dialer.take_due(now, |target, attempts| {
+            let Target::Member(node, _) = target else { return Waits::USUAL };
+            let Some(member) = self.members.get(&node) else { return Waits::USUAL };
+            let usual = if member.is_one_of_many() { among_many } else { Waits::USUAL };
+            member.vicinity.waits(attempts, has_uplink).unwrap_or(usual)
         });
         for (target, attempts) in due {
             let peer = match target {
@@ -96,11 +124,11 @@ impl Membership {
     /// A member is due to be dialled, if it still has to be.
     fn dial_member(&mut self, node: NodeKey, kind: LinkKind, fx: &mut Effects) {
         let target = Target::Member(node, kind);
-        let Some(member) = self
-            .members
-            .get(&node)
-            .filter(|member| !self.left && !member.is_leaf && self.is_peer(member))
-        else {
+        let is_wanted = |member: &&Member| match member.vicinity.is_neighbour() {
+            true => kind == LinkKind::Fast || fx.established(node, LinkKind::Fast),
+            false => !member.is_leaf && self.is_peer(member),
+        };
+        let Some(member) = self.members.get(&node).filter(|_| !self.left).filter(is_wanted) else {
             self.dialer.drop_target(target);
             return;
         };

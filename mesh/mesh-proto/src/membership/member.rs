@@ -8,6 +8,7 @@ use verge_model::NodeId;
 use verge_storage::record::MemberRecord;
 
 use super::identity::Identity;
+use super::neighbours::Vicinity;
 use super::state::Standing;
 use crate::config::NodeInfo;
 use crate::effects::Effects;
@@ -31,6 +32,7 @@ pub(super) struct Member {
     /// be forgotten as soon as its links have ended.
     pub(super) turn: u32,
     pub(super) is_leaf: bool,
+    pub(super) vicinity: Vicinity,
     /// It is listed in rosters, has said that it leaves, and has not greeted since.
     pub(super) has_left: bool,
 }
@@ -56,6 +58,7 @@ impl Member {
             service: None,
             turn: 0,
             is_leaf: false,
+            vicinity: Vicinity::default(),
             has_left: false,
         }
     }
@@ -70,7 +73,7 @@ impl Member {
             body = postcard::to_extend(&turn, body).expect(PLAIN);
         }
         if self.is_leaf {
-            body = postcard::to_extend(&self.is_leaf, body).expect(PLAIN);
+            body = postcard::to_extend(&(self.is_leaf, self.vicinity), body).expect(PLAIN);
         }
         let record = MemberRecord { node_id: self.node_id.clone(), body: Bytes::from(body) };
         fx.batch.put_member(&record);

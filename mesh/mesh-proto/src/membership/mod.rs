@@ -24,6 +24,7 @@ mod introduction;
 mod joining;
 mod links;
 mod member;
+mod neighbours;
 mod overdue;
 mod refusals;
 mod roster;
@@ -163,8 +164,9 @@ impl Membership {
             let StoredMember { addr, info } = stored;
             if node_id != this.own.node_id {
                 let (turn, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
-                let is_leaf = postcard::from_bytes(rest).unwrap_or_default();
-                let member = Member { turn, is_leaf, ..Member::new(node_id.clone(), addr, info) };
+                let (is_leaf, vicinity) = postcard::from_bytes(rest).unwrap_or_default();
+                let member = Member::new(node_id.clone(), addr, info);
+                let member = Member { turn, is_leaf, vicinity, ..member };
                 this.members.insert(node_id.key(), member);
                 this.want_links(node_id.key(), now, &unlinked);
             }
@@ -249,13 +251,14 @@ impl Membership {
         let changed =
             member.info.as_ref() != Some(info) || member.addr != addr || member.is_leaf != is_leaf;
         (member.is_leaf, member.has_left) = (is_leaf, false);
+        let is_first_link = member.vicinity.note_link();
         if member.info.as_ref().is_some_and(|before| before.incarnation != info.incarnation) {
             // A node that was emptied serves again when it has started again.
             member.service = None;
         }
         member.info = Some(info.clone());
         member.addr = addr;
-        if changed {
+        if changed || is_first_link {
             member.persist(fx);
         }
         if member.up && (changed || !member.told) {
@@ -487,8 +490,8 @@ impl Membership {
             fx.push(Output::MemberUp(info.clone()));
         }
         // It is alive: no reason to be patient.
-        for kind in LinkKind::ALL {
-            self.dialer.drop_target(Target::Member(key, kind));
+        if !member.vicinity.is_untried() {
+            self.drop_targets(key);
         }
         self.want_links(key, now, fx);
     }

@@ -40,8 +40,11 @@ impl Membership {
     fn away_for(&mut self, length: Duration, now: Millis) -> Vec<NodeId> {
         // Who said good-bye is not on the other side of a cut.
         let is_silent = |member: &&Member| member.standing.state() == MemberState::Down;
-        let silent = self.members.values().filter(is_silent).count();
-        let alive = 1 + self.members.values().filter(|member| member.up).count();
+        // Servers decide on a leaf's neighbours.
+        let judged =
+            || self.members.values().filter(|member| !(self.roster.is_leaf && member.is_leaf));
+        let silent = judged().filter(is_silent).count();
+        let alive = 1 + judged().filter(|member| member.up).count();
         if alive <= silent {
             self.patience.among_most_since = None;
             return Vec::new();
@@ -53,6 +56,6 @@ impl Membership {
             let is_cloud = member.info.as_ref().is_some_and(|info| info.role == Role::Cloud);
             !member.up && !is_cloud && now.since(since) >= length
         };
-        self.members.values().filter(is_overdue).map(|member| member.node_id.clone()).collect()
+        judged().filter(is_overdue).map(|member| member.node_id.clone()).collect()
     }
 }

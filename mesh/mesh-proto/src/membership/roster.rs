@@ -83,7 +83,7 @@ impl Membership {
             let member = Member { turn, ..Member::new(info.node_id.clone(), info.mesh_addr, None) };
             self.members.insert(key, member);
         }
-        let is_peer = self.keeps_link_to(key);
+        let is_peer = self.keeps_link_to(key) || fx.established(key, LinkKind::Fast);
         let Some(member) = self.members.get_mut(&key).filter(|known| known.node_id == info.node_id)
         else {
             return;
@@ -160,16 +160,18 @@ impl Membership {
         self.roster.is_leaf && fx.routing.uplink.is_some()
     }
 
-    /// Closes the links by which a leaf has joined, once it has its own servers.
+    /// Closes the links by which a leaf has joined, once it has its own servers, and those to former neighbours.
     pub(crate) fn close_join_links(&self, fx: &mut Effects) {
         if !self.has_uplink(fx) {
             return;
         }
         let linked = LinkKind::ALL.into_iter().flat_map(|kind| fx.peers(kind));
-        for peer in BTreeSet::from_iter(linked.filter(|peer| !self.keeps_link_to(*peer))) {
+        let is_spare = |peer: &NodeKey| !self.keeps_link_to(*peer) && !self.is_neighbour(*peer);
+        for peer in BTreeSet::from_iter(linked.filter(is_spare)) {
             let Some(Member { node_id, .. }) = self.members.get(&peer) else { continue };
             for kind in LinkKind::ALL {
-                let reason = "a leaf links only to the servers of its region".into();
+                let reason =
+                    "a leaf links only to the servers of its region and to its neighbours".into();
                 fx.push(Output::Refused { peer: node_id.clone(), kind, reason });
             }
         }

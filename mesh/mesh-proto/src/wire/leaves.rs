@@ -27,11 +27,22 @@ pub(crate) struct Listing {
     /// `None` if the server does not know the node.
     pub(crate) info: Option<NodeInfo>,
     pub(crate) is_leaf: bool,
+    /// How many neighbours it takes, if it is a leaf that has said so.
+    pub(crate) neighbours_max: Option<u8>,
     /// Whether it was decommissioned.
     pub(crate) has_departed: bool,
     pub(crate) reach: Reach,
     /// For how long the node has not been [`Reach::Linked`].
     pub(crate) silent_ms: u64,
+}
+
+/// How a leaf comes by its neighbours.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Neighbours {
+    /// To a server, on each new link: the leaf takes so many.
+    Wanted(u8),
+    /// To the leaf, on each new link and when they change.
+    Chosen(Vec<Listing>),
 }
 
 /// A frame that servers carry between two nodes without a link.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::frame::{decode, encode};
-use super::{Frame, Listing, Routed, WireError};
+use super::{Frame, Listing, Neighbours, Routed, WireError};
 
 // These continue the kinds of `frame.rs`. A node that does not know one skips the frame.
 const WALL_CLOCK: u8 = 36;
@@ -16,6 +16,7 @@ const ROSTER: u8 = 51;
 pub(super) const ROUTED: u8 = 52;
 const LEAF: u8 = 53;
 const PERSONAL: u8 = 54;
+const NEIGHBOURS: u8 = 55;
 
 /// A step of the exchange in `core/new_disk.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +46,7 @@ pub(crate) enum LinkFrame<B = Bytes> {
     /// What a server knows of nodes that the receiver does not watch by SWIM.
     Roster(Vec<Listing>),
     Routed(Routed),
+    Neighbours(Neighbours),
     /// From the hub of a leaf to that of its server, or back.
     Leaf(B),
     /// The exchange of [personal settings](crate::settings::personal).
@@ -63,6 +65,7 @@ impl<B: AsRef<[u8]>> LinkFrame<B> {
             Self::NewDisk(step) => return vec![NEW_DISK, *step as u8].into(),
             Self::Roster(listings) => return encode(ROSTER, listings),
             Self::Routed(routed) => return encode(ROUTED, routed),
+            Self::Neighbours(neighbours) => return encode(NEIGHBOURS, neighbours),
             Self::WallClock(body) => (&[WALL_CLOCK], body),
             Self::Warnings(body) => (&[WARNINGS], body),
             Self::Leaf(body) => (&[LEAF], body),
@@ -88,6 +91,7 @@ impl LinkFrame {
             [ABSENT_ROUTES, ..] => Some(Self::AbsentRoutes(bytes.slice(1..))),
             [ROSTER, ..] => Some(Self::Roster(decode(ROSTER, &bytes[1..])?)),
             [ROUTED, ..] => Some(Self::Routed(decode(ROUTED, &bytes[1..])?)),
+            [NEIGHBOURS, ..] => Some(Self::Neighbours(decode(NEIGHBOURS, &bytes[1..])?)),
             [LEAF, ..] => Some(Self::Leaf(bytes.slice(1..))),
             [PERSONAL, ..] => Some(Self::Personal(bytes.slice(1..))),
             [GRANT, ..] => Some(Self::Grant(bytes.slice(1..))),

@@ -25,7 +25,7 @@ pub use frame::{
 };
 pub(crate) use hello::Features;
 pub use hello::{Hello, Received, RouteHead};
-pub(crate) use leaves::{Listing, Reach, Routed, may_be_routed};
+pub(crate) use leaves::{Listing, Neighbours, Reach, Routed, may_be_routed};
 pub(crate) use link_frame::{LinkFrame, NewDiskStep};
 pub use registry::{
     Beginning, BucketDigests, BucketKeys, BucketTags, GroupDigests, LookupAsk, LookupReply,

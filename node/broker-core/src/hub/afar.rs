@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | unmarked | any node | local sessions |
 //! | upward | a [leaf](crate::leaves) | local sessions, and all interested nodes and regions |
+//! | loan | a [neighbour](crate::leaves::loans) | local sessions |
 //! | cross-region | a node of this region | other interested regions |
 //! | cross-region | a node of another region | local sessions, and nodes of this region |
 //!
@@ -22,7 +23,7 @@ use verge_storage::key::{CopiedLog, LinkInKey};
 use super::leaves::drop_served;
 use super::{Custody, Hub};
 use crate::debts;
-use crate::leaves::Onward;
+use crate::leaves::{Lent, Onward};
 use crate::origin_check::{self, Accepted};
 use crate::planner::{FromLeaf, Plan};
 use crate::record::{ForwardRecord, message_from_afar};
@@ -45,7 +46,12 @@ impl Hub {
             self.accept_copy(CopiedLog { origin, log_id }, record);
         } else {
             let first = self.batch.ops().len();
+            let lent = self.lending.as_ref().and_then(|_| Onward::of(record).lent);
             let plan = self.plan_from_afar(origin, record, again, now);
+            // Also for a loan that was dropped, or its lender would wait.
+            if let Some(Lent::Loan(place)) = lent.filter(|_| self.core.is_leaf(origin)) {
+                self.send_receipt(origin, place, record, &plan);
+            }
             if self.shared.copies.is_strict() {
                 self.note_relayed(origin, first);
             }
@@ -80,7 +86,6 @@ impl Hub {
     /// Plans what another node sent. What makes no sense causes nothing: it will be no better for
     /// being sent again.
     fn plan_from_afar(&mut self, from: NodeKey, record: &[u8], again: bool, now: Now) -> Plan {
-        self.shared.counters.forward_received(1);
         let row = self.shared.next_message_id();
         let decoded = ForwardRecord::decode(record).and_then(|mut record| {
             self.shared.peer_clocks.translate(&mut record.message.expires_at, from, now);
@@ -91,9 +96,17 @@ impl Hub {
             Ok(decoded) => decoded,
             Err(error) => {
                 tracing::error!(peer = %from, %error, "a forwarded message was skipped");
+                self.shared.counters.forward_received(1);
                 return Plan::default();
             }
         };
+        let mut onward = self.shared.leaves.are_used().then(|| Box::new(Onward::of(record)));
+        let lent = onward.as_mut().and_then(|onward| onward.lent.take());
+        if let Some((Lent::Receipt(place), onward)) = lent.zip(onward.as_mut()) {
+            self.take_receipt(from, place, &message, std::mem::take(&mut onward.served));
+            return Plan::default();
+        }
+        self.shared.counters.forward_received(1);
         let accepted = match self.shared.grants.is_active() {
             true => {
                 origin_check::forwarded((&self.shared, &self.core), from, (&message, &targets), now)
@@ -109,7 +122,6 @@ impl Hub {
         if !targets.groups.is_empty() && self.shared.work.is_on() {
             self.collect_forwarded(&message, &mut targets, now);
         }
-        let mut onward = self.shared.leaves.are_used().then(|| Box::new(Onward::of(record)));
         let upward = onward.as_mut().and_then(|onward| onward.upward.take());
         let upward = upward.as_ref().filter(|_| self.core.is_leaf(from));
         if let Some(upward) = upward.filter(|_| !targets.plain) {
@@ -163,6 +175,9 @@ impl Hub {
         }
         if let Some(onward) = self.planner.onward.take() {
             drop_served(&self.shared, &onward, &mut plan, &mut self.batch);
+        }
+        if lent.is_some() {
+            self.narrow_loan(&mut plan, routes.unwrap_or_default());
         }
         if message.retain {
             self.overtaken.note((&message, routes), &plan, &self.shared.retained);

@@ -53,7 +53,9 @@ impl Hub {
         // The downtime is measured at the start.
         self.shared.backfill_timeline(now);
         let since = self.cut_off_since(now.mono);
-        if since.is_some() != self.shared.late.is_cut_off() || is_first {
+        if since.is_some() != self.shared.late.is_cut_off()
+            || is_first && self.shared.had_journals()
+        {
             self.shared.late.set_cut_off(since);
             self.mail_all(|| Mail::LateRoutes);
         }

@@ -35,6 +35,8 @@ pub(super) struct Found {
     pub(super) value: RetainedValue,
     /// When that node forgets it, if it is a removal.
     pub(super) due: Option<UnixMillis>,
+    /// The peer that sent it.
+    pub(super) from: NodeKey,
 }
 
 impl Found {

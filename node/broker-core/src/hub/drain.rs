@@ -65,6 +65,14 @@ impl Hub {
                     });
                     self.outputs.push_back(HubOutput::MemberDown(node));
                 }
+                // A leaf has only the routes of its neighbours.
+                CoreOutput::LateRoutes(_) if self.lending.is_some() => {}
+                CoreOutput::RemoteRoutes { origin, added, removed } if self.lending.is_some() => {
+                    for routes in self.lending.iter_mut().map(|lending| &mut lending.routes) {
+                        added.iter().for_each(|route| routes.set(origin, route, true));
+                        removed.iter().for_each(|route| routes.set(origin, route, false));
+                    }
+                }
                 CoreOutput::LateRoutes(late) => {
                     if !Mutation::LateRoutesNotMadeUp.is_on()
                         && self.shared.add_late_routes(late, now, &mut self.batch)
@@ -78,9 +86,10 @@ impl Hub {
                     self.shared.router.set_remote(origin, &added, &removed);
                     self.part.note_routes(origin, &added, &removed);
                 }
-                CoreOutput::RemoteHead { origin, head } => {
-                    self.shared.router.set_head(origin, head);
-                }
+                CoreOutput::RemoteHead { origin, head } => match &mut self.lending {
+                    Some(lending) => lending.routes.set_head(origin, head),
+                    None => self.shared.router.set_head(origin, head),
+                },
                 CoreOutput::Relayed { peer, kind: LinkKind::Fast, up } => match up {
                     true => self.linked(peer, now),
                     false => self.unlinked(peer, now),
@@ -95,7 +104,8 @@ impl Hub {
                     self.shared.router.set_reachable(region, reachable);
                     self.part.note_reach();
                 }
-                CoreOutput::Carry { region, class, via, upto, records } => {
+                CoreOutput::Carry { region, class, via, upto, mut records } => {
+                    self.attach_receipts(class, upto, &mut records);
                     for record in records {
                         self.batch.append_forward(via, class, record);
                     }

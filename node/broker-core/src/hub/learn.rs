@@ -45,7 +45,7 @@ impl Hub {
     }
 
     fn keep_found(&mut self, found: &Found, now: Now) {
-        let Found { topic, value, due } = found;
+        let Found { topic, value, due, .. } = found;
         if let Some(mut message) = value.message.clone() {
             self.shared.retained.order_foreign(&mut message, &mut self.batch);
         }
@@ -53,7 +53,10 @@ impl Hub {
         match self.shared.retained.learn(topic, value.clone(), *due, now.wall) {
             Learnt::Taken => {}
             Learnt::Ahead | Learnt::Known => return,
-            Learnt::Full => return self.repair.note_no_room(found.bytes(), now.mono),
+            Learnt::Full => {
+                self.pass_unkept(found, now);
+                return self.repair.note_no_room(found.bytes(), now.mono);
+            }
         }
         self.shared.retained.note_set(topic.as_str(), value.stamp, now);
         value.message.iter().for_each(|it| self.shared.retained.note_author(it, now));
@@ -84,6 +87,25 @@ impl Hub {
             self.deliver_from_afar(plan.deliveries, false);
         }
         self.evict_if_needless(topic.as_str());
+    }
+
+    /// Gives a value for which a leaf has no room to the subscriptions that it was fetched for. Each server
+    /// sends it, because the leaf lacks it, so only the uplink's counts.
+    fn pass_unkept(&mut self, found: &Found, now: Now) {
+        let waiting = self.part.waiting_for(found.topic.as_str());
+        let Some(waiting) = waiting.filter(|_| self.core.uplink() == Some(found.from)) else {
+            return;
+        };
+        let (message, batch) = (Arc::new(self.publication_of(found, now)), &mut self.batch);
+        let mut plan = self.planner.plan_fetched(&message, &found.value, &waiting, now, batch);
+        plan.deliveries.retain(|(_, delivery)| {
+            let is_new = waiting.contains(&delivery.session);
+            if !is_new {
+                crate::debts::delete_delivery(delivery, batch);
+            }
+            is_new
+        });
+        self.deliver_from_afar(plan.deliveries, false);
     }
 
     fn publication_of(&self, found: &Found, now: Now) -> Message {

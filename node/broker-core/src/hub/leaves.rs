@@ -14,7 +14,7 @@ use super::Hub;
 use crate::debts;
 use crate::leaves::fetches::Fetches;
 use crate::leaves::frame::Fetch;
-use crate::leaves::{Advice, Advised, Advisor, LeafFrame, LeafGroups, Onward, Pins};
+use crate::leaves::{Advice, Advised, Advisor, LeafFrame, LeafGroups, Onward, Pins, Served};
 use crate::mail::{HubAction, ToShard};
 use crate::planner::Plan;
 use crate::shard::api::{Mail, SessionNo, ShardIndex};
@@ -123,7 +123,7 @@ impl Part {
     }
 }
 
-/// Takes the sessions that had a message at its leaf out of its plan.
+/// Takes the sessions that had a message at its leaf, or as a loan, out of its plan.
 pub(super) fn drop_served(
     shared: &NodeShared,
     onward: &Onward,
@@ -134,8 +134,10 @@ pub(super) fn drop_served(
         return;
     }
     plan.deliveries.retain(|(_, delivery)| {
+        let as_loan = Served::at(shared.node, delivery.session);
         let has_had = delivery.share.is_none()
-            && shared.leaves.names.has_had(delivery.session, &onward.served);
+            && (shared.leaves.names.has_had(delivery.session, &onward.served)
+                || onward.served.binary_search(&as_loan).is_ok());
         if has_had {
             debts::delete_delivery(delivery, batch);
         }
@@ -215,6 +217,8 @@ impl Hub {
                     self.shared.retained.note_changes(!server.pins.is_empty());
                 }
             }
+            Ok(LeafFrame::Probe) => self.core.send_leaf_frame(peer, &LeafFrame::Alive.encode()),
+            Ok(LeafFrame::Alive) => {}
             Err(_) => self.shared.counters.bad_frame(1),
         }
     }
@@ -229,6 +233,7 @@ impl Hub {
                 server.pins.set(peer, Vec::new());
             }
             Part::Leaf(leaf) => {
+                self.lending.iter_mut().for_each(|lending| lending.note_link());
                 let is_server = self.core.info(peer).is_some_and(|info| info.serves_clients());
                 match is_server
                     && self.core.keeps_link_to(peer)
@@ -276,6 +281,7 @@ impl Hub {
     /// Ends the turn of a leaf or a server.
     #[inline(never)]
     pub(super) fn end_leaf_turn(&mut self, now: Now) {
+        self.end_lending_turn(now);
         self.evict_unrouted(now);
         self.answer_fetches(now);
         self.send_changes(now);

@@ -23,6 +23,7 @@ mod links;
 mod live;
 mod lookup;
 mod members;
+mod neighbours;
 mod repair;
 pub(crate) mod reports;
 pub(crate) mod restate;
@@ -38,6 +39,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use verge_mesh_proto::internal::BEYOND;
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{Lane, LinkKind, MeshCore, Ticket as CoreTicket};
 use verge_model::{Class, ClientKey, MessageId, Millis, NodeKey, Now};
@@ -105,6 +107,8 @@ pub struct Hub {
     progress: catch_up::Progress,
     cut_off: cut_off::Review,
     part: leaves::Part,
+    /// Only a leaf has it.
+    lending: Option<Box<neighbours::Lending>>,
     /// Set only by a driver of the released interface.
     pub(crate) file_sink: Option<ChannelSink>,
     /// Shards that have not passed the core's barrier, and this hub if it has not.
@@ -164,6 +168,10 @@ impl Hub {
         let mut this = Self {
             planner: Planner::of_hub(&shared),
             part: leaves::Part::of(&shared, &core),
+            lending: shared
+                .leaves
+                .is_leaf()
+                .then(|| Box::new(neighbours::Lending::restore(&shared))),
             deliveries: (0..config.shards).map(|_| Vec::new()).collect(),
             promise: config.promise,
             components: Components::new(&shared),
@@ -205,6 +213,10 @@ impl Hub {
         }
         this.shared.late.set_cut_off(this.cut_off_since(Millis(0)));
         this.restore_buddy();
+        // Until the first turn has seen whether receipts are missing.
+        Class::ALL
+            .into_iter()
+            .for_each(|class| this.core.hold_upward(class, this.lending.is_some()));
         this.share_route_head();
         if let Err(error) = this.shared.arrivals.restore(this.shared.store(), &mut this.batch) {
             tracing::error!(%error, "arrival marks cannot be read; late messages may repeat");
@@ -223,8 +235,12 @@ impl Hub {
         // Requests go by the fast link, which may be down alone.
         if lane.link() == LinkKind::Fast {
             self.note_heard(peer);
+            self.note_server_heard(peer, now);
         }
         self.core.handle_frame(peer, lane, frame, now);
+        if let Some(ask) = self.core.poll_neighbour_ask() {
+            self.answer_neighbour(&ask);
+        }
         self.drain(now);
         if let Some((peer, body)) = self.core.poll_leaf_frame() {
             self.take_leaf_frame(peer, &body, now);
@@ -309,7 +325,9 @@ impl Hub {
             HubMail::Will(WillSaid::Held { to, client }) => self.core.will_held(to, client),
             HubMail::Will(WillSaid::Published(id)) => self.core.will_published(id),
             HubMail::Transient { to, class, record } => {
-                self.send_transient(to, class, record);
+                if to != BEYOND || !self.lend_transient(class, &record, now) {
+                    self.send_transient(to, class, record);
+                }
             }
         }
     }
@@ -324,6 +342,7 @@ impl Hub {
             self.pass_barrier();
         }
         self.outputs.extend(self.taken_back.committed(ticket));
+        self.receipts_committed(ticket.0);
         self.live_goes(&mut durable);
         for rows in durable.queues {
             self.with_components(now, |all, cx| all.queues.handle_commit(rows, result.is_ok(), cx));
@@ -380,6 +399,9 @@ impl Hub {
                     if class != Class::Copies {
                         self.taken_back.appended(peer, class, &value);
                         self.note_trail((peer, class), seq, &value, now);
+                    }
+                    if peer == BEYOND {
+                        self.note_upward(class, &value, now);
                     }
                     self.core.forward_appended(peer, class, seq, value);
                 }
@@ -469,6 +491,7 @@ impl Hub {
             .chain(self.deferred.poll_timeout())
             .chain(self.reports.due)
             .chain(self.own_sessions_due())
+            .chain(self.lending.as_ref().and_then(|lending| lending.poll_timeout()))
             .fold(own, Millis::min);
         self.core.poll_timeout().min(own)
     }

@@ -279,7 +279,7 @@ impl Hub {
         let value = RetainedValue { stamp, node, message: message.map(Into::into), extent };
         let mut due = sent.due;
         self.shared.peer_clocks.translate(&mut due, peer, now);
-        self.take_found(Found { topic, value, due }, now);
+        self.take_found(Found { topic, value, due, from: peer }, now);
     }
 
     fn send_groups(&mut self, peer: NodeKey, from: u8) {

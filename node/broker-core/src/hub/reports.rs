@@ -237,8 +237,8 @@ impl Hub {
         let all_follow = is_flat || shared.peers().len() <= FEW_PEERS;
         let bound = *shared.custody.bound.read();
         for (peer, link) in linked {
-            let report =
-                Report { bound, held: (all_follow || regional.contains(peer)).then_some(*held) };
+            let follows = all_follow && core.keeps_link_to(*peer) || regional.contains(peer);
+            let report = Report { bound, held: follows.then_some(*held) };
             if link.sent.replace(report) != Some(report) {
                 core.send_on(*peer, Channel::Custody, &report.encode());
             }

@@ -4,7 +4,7 @@
 //! A row is written in the batch that accepts its message, and again in each batch that backfills it. Rows
 //! are deleted a segment at a time: all when the links have been back for a while, the oldest at the limit.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use verge_storage::{Batch, Family, Op, Store, StoreError};
 use super::recent::Kept;
 use super::timeline::{Moment, Reading};
 use crate::record::{message_from_record, message_to_record};
+use crate::shard::api::Ticket;
 
 /// A segment is read in one turn: a few milliseconds.
 const SEGMENT_ROWS: u16 = 1_024;
@@ -56,6 +57,7 @@ pub(super) struct Stamp {
     pub(super) written: Reading,
     /// Every message that was accepted after this has a row.
     pub(super) complete_after: Moment,
+    pub(super) shard: u16,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -130,6 +132,16 @@ pub(super) struct Journal {
     segments: VecDeque<Segment>,
     bytes: usize,
     rows: u64,
+    /// The writes that the store may not have yet, oldest first.
+    uncommitted: VecDeque<Write>,
+}
+
+#[derive(Debug)]
+struct Write {
+    id: RowId,
+    kept: Kept,
+    /// It is in this batch or an earlier one.
+    batch: Option<Ticket>,
 }
 
 impl Journal {
@@ -151,6 +163,18 @@ impl Journal {
         self.segments.back().map(|segment| segment.newest)
     }
 
+    /// Takes in the segments of another shard's journal.
+    pub(super) fn merge(&mut self, other: Self) {
+        (self.bytes, self.rows) = (self.bytes + other.bytes, self.rows + other.rows);
+        self.segments.extend(other.segments);
+        self.segments.make_contiguous().sort_unstable_by_key(|segment| segment.end);
+        let mut newest = Moment::default();
+        for segment in &mut self.segments {
+            newest = newest.max(segment.newest);
+            segment.newest = newest;
+        }
+    }
+
     /// A place before all rows of messages that were accepted since then.
     pub(super) fn start_of(&self, since: Moment) -> RowId {
         let first = self.segments.iter().find(|segment| segment.newest >= since);
@@ -170,14 +194,31 @@ impl Journal {
         let open = self.segments.back().filter(has_room);
         let id = open.map_or_else(|| RowId { segment: new_segment(), index: 0 }, |last| last.end);
         self.count(id, put(id, kept, stamp, batch), kept.at);
+        self.uncommitted.push_back(Write { id, kept: kept.clone(), batch: None });
         id
     }
 
     /// Stores who has had a message, unless its row has been deleted.
-    pub(super) fn rewrite(&self, id: RowId, kept: &Kept, stamp: Stamp, batch: &mut Batch) {
+    pub(super) fn rewrite(&mut self, id: RowId, kept: &Kept, stamp: Stamp, batch: &mut Batch) {
         if self.segments.front().is_some_and(|first| first.end.segment <= id.segment) {
             put(id, kept, stamp, batch);
+            self.uncommitted.push_back(Write { id, kept: kept.clone(), batch: None });
         }
+    }
+
+    /// The batch `done` is committed, and all writes so far are in batches up to `last`.
+    pub(super) fn committed(&mut self, done: Ticket, last: Ticket) {
+        let recent = self.uncommitted.iter_mut().rev().take_while(|write| write.batch.is_none());
+        recent.for_each(|write| write.batch = Some(last));
+        while self.uncommitted.pop_front_if(|write| write.batch <= Some(done)).is_some() {}
+        if self.uncommitted.is_empty() {
+            self.uncommitted.shrink_to(SEGMENT_ROWS.into());
+        }
+    }
+
+    /// A batch has failed, so only the store tells which messages were accepted.
+    pub(super) fn distrust_uncommitted(&mut self) {
+        self.uncommitted.clear();
     }
 
     /// Takes from `range` its part in the first segment that it touches, and reads those messages.
@@ -185,17 +226,19 @@ impl Journal {
         &self,
         range: &mut Range<RowId>,
         store: &dyn Store,
-    ) -> Result<Vec<(RowId, Kept)>, StoreError> {
+    ) -> Result<BTreeMap<RowId, Kept>, StoreError> {
         let segment = self.segments.iter().find(|segment| segment.end > range.start);
         let end = segment.map_or(range.end, |segment| segment.end.min(range.end));
         let start = std::mem::replace(&mut range.start, end);
-        let Some(segment) = segment else { return Ok(Vec::new()) };
-        let mut messages = Vec::new();
+        let Some(segment) = segment else { return Ok(BTreeMap::new()) };
+        let mut messages = BTreeMap::new();
         let keys = KeyRange::prefix(&prefix_of(segment.end.segment));
         scan(store, keys, |key, value| {
             let row = Row::decode(key, value).filter(|(id, _)| (start..end).contains(id));
             messages.extend(row.and_then(|(id, row)| Some((id, row.into_kept()?))));
         })?;
+        let later = self.uncommitted.iter().filter(|write| (start..end).contains(&write.id));
+        messages.extend(later.map(|write| (write.id, write.kept.clone())));
         Ok(messages)
     }
 
@@ -224,8 +267,8 @@ impl Journal {
 /// What earlier incarnations left.
 #[derive(Debug, Default)]
 pub(super) struct Restored {
-    /// By class, for all shards together.
-    pub(super) journals: [Journal; Class::ALL.len()],
+    /// By shard and class.
+    pub(super) journals: BTreeMap<u16, [Journal; Class::ALL.len()]>,
     pub(super) last: Option<Reading>,
     pub(super) complete_after: Option<Moment>,
 }
@@ -236,7 +279,8 @@ impl Restored {
         let mut this = Self::default();
         let scanned = scan(store, KeyRange::prefix(meta::BACKFILL.prefix), |key, value| {
             let Some((id, row)) = Row::decode(key, value) else { return };
-            let Some(journal) = this.journals.get_mut(row.message.class as usize) else { return };
+            let of_shard = this.journals.entry(row.stamp.shard).or_default();
+            let Some(journal) = of_shard.get_mut(row.message.class as usize) else { return };
             journal.count(id, key.len() + value.len(), row.accepted);
             this.last = this.last.max(Some(row.stamp.written));
             this.complete_after = this.complete_after.max(Some(row.stamp.complete_after));

@@ -15,6 +15,7 @@ use super::journal::{Journal, RowId, Stamp};
 use super::timeline::{Moment, Reading};
 use super::{LateWindow, NOTICES_MAX, Notice};
 use crate::router::ForwardTargets;
+use crate::shard::api::Ticket;
 use crate::shared::NodeShared;
 
 const CLASSES: usize = Class::ALL.len();
@@ -35,7 +36,7 @@ const DISK_PER_MEMORY: usize = 16;
 const BEFORE_SILENCE: Duration = Duration::from_secs(3);
 
 /// A message that is kept.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Kept {
     pub(crate) message: Arc<Message>,
     pub(crate) extent: Extent,
@@ -64,7 +65,7 @@ pub(crate) struct Recent {
     owed: VecDeque<Owed>,
     /// Stored notices whose last backfill is not committed yet. The hub deletes one that nobody holds.
     finished: Vec<Arc<Notice>>,
-    reads: Reads,
+    shard: u16,
 }
 
 /// Whether messages are stored.
@@ -76,15 +77,6 @@ enum Journaling {
     Off { expires: Option<Millis> },
     /// Every message that was accepted after that moment has a row.
     On { complete_after: Moment },
-}
-
-/// Whether the store has all rows that a notice may need, as they were last written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reads {
-    Stale,
-    /// It has them when the batch that the shard waits for is committed.
-    AfterCommit,
-    Current,
 }
 
 /// A notice, and which messages of each class are yet to be looked at for it.
@@ -136,25 +128,35 @@ impl Recent {
             noticed: 0,
             owed: VecDeque::new(),
             finished: Vec::new(),
-            reads: Reads::Stale,
+            shard: 0,
         }
     }
 
-    /// That of a shard. The first takes what all shards of earlier incarnations have stored.
-    pub(crate) fn of_shard(window: LateWindow, shared: &NodeShared) -> Self {
-        let mut this = Self::in_memory(window, shared);
-        this.journaling = Journaling::Off { expires: None };
+    /// That of one of `shards` shards, with what earlier incarnations have stored.
+    pub(crate) fn of_shard(
+        window: LateWindow,
+        shard: u16,
+        shards: u16,
+        shared: &NodeShared,
+    ) -> Self {
+        let journaling = Journaling::Off { expires: None };
+        let mut this = Self { journaling, shard, ..Self::in_memory(window, shared) };
         let mut restored = shared.restored_backfill();
         this.forgotten = restored.complete_after;
-        for (class, journal) in this.classes.iter_mut().zip(std::mem::take(&mut restored.journals))
+        for (_, journals) in
+            restored.journals.extract_if(.., |earlier, _| earlier % shards == shard)
         {
-            (class.first_row, class.evicted) =
-                (journal.end(), journal.newest().unwrap_or_default());
-            shared.late.count_rows(&journal, 0);
-            class.journal = journal;
+            this.classes
+                .iter_mut()
+                .zip(journals)
+                .for_each(|(class, rows)| class.journal.merge(rows));
         }
         drop(restored);
-        shared.take_stored_notices().into_iter().for_each(|notice| this.owe(notice));
+        for Messages { journal, first_row, evicted, .. } in &mut this.classes {
+            (*first_row, *evicted) = (journal.end(), journal.newest().unwrap_or_default());
+            shared.late.count_rows(journal, 0);
+        }
+        shared.stored_notices(shards).into_iter().for_each(|notice| this.owe(notice));
         this
     }
 
@@ -257,7 +259,6 @@ impl Recent {
     fn owe(&mut self, notice: Arc<Notice>) {
         let classes = self.classes.each_ref().map(|class| class.since(notice.since));
         self.owed.push_back(Owed { notice, classes });
-        self.reads = Reads::Stale;
     }
 
     /// Offers `send` the next messages for a notice, urgent classes first; it says for whom they go now.
@@ -277,11 +278,10 @@ impl Recent {
             kept.groups.extend(targets.groups);
             true
         };
-        let mut may_read = std::mem::replace(&mut self.reads, Reads::Stale) == Reads::Current;
         while let Some(Owed { notice, classes }) = self.owed.front_mut() {
             for (class, Unseen { rows, numbers }) in self.classes.iter_mut().zip(classes) {
                 while rows.start < class.first_row.min(rows.end) {
-                    if !may_read || looked >= STEP_MESSAGES || sent_bytes >= STEP_BYTES {
+                    if looked >= STEP_MESSAGES || sent_bytes >= STEP_BYTES {
                         return sent;
                     }
                     let mut on_disk = rows.start..class.first_row.min(rows.end);
@@ -317,7 +317,6 @@ impl Recent {
                     }
                 }
             }
-            may_read &= sent == 0;
             let finished = self.owed.pop_front().map(|owed| owed.notice);
             let has_rows = self.journaling != Journaling::Never;
             self.finished.extend(finished.filter(|notice| has_rows && notice.is_stored));
@@ -325,16 +324,16 @@ impl Recent {
         sent
     }
 
-    /// The shard waits for the commit of the open batch. Returns the notices to hold until then.
-    pub(crate) fn await_commit(&mut self) -> Vec<Arc<Notice>> {
-        self.reads = Reads::AfterCommit;
+    /// The stored notices that are done when the open batch is committed.
+    pub(crate) fn take_finished(&mut self) -> Vec<Arc<Notice>> {
         std::mem::take(&mut self.finished)
     }
 
-    /// That batch is committed, or has failed.
-    pub(crate) fn committed(&mut self) {
-        if self.reads == Reads::AfterCommit {
-            self.reads = Reads::Current;
+    /// See [`Journal::committed`].
+    #[inline]
+    pub(crate) fn committed(&mut self, done: Ticket, last: Ticket) {
+        if self.journaling != (Journaling::Off { expires: None }) {
+            self.classes.iter_mut().for_each(|class| class.journal.committed(done, last));
         }
     }
 
@@ -344,8 +343,8 @@ impl Recent {
             while !self.classes[class].kept.is_empty() {
                 self.forget_oldest(class);
             }
+            self.classes[class].journal.distrust_uncommitted();
         }
-        self.reads = Reads::Stale;
     }
 
     /// Forgets what is too old.
@@ -379,11 +378,6 @@ impl Recent {
         !self.owed.is_empty()
     }
 
-    /// Whether a stored notice waits for the commit of its last backfill.
-    pub(crate) fn has_finished(&self) -> bool {
-        !self.finished.is_empty()
-    }
-
     fn journals_expire(&self) -> Option<Millis> {
         match self.journaling {
             Journaling::Off { expires } => expires.filter(|_| !self.owes()),
@@ -398,7 +392,7 @@ impl Recent {
             // It does not hide the time that the other rows have.
             Journaling::Never | Journaling::Off { .. } => Moment::default(),
         };
-        Stamp { written: Reading { moment, wall: now.wall }, complete_after }
+        Stamp { written: Reading { moment, wall: now.wall }, complete_after, shard: self.shard }
     }
 
     /// Deletes the oldest rows of a class, and returns whether it had any.

@@ -27,7 +27,8 @@ pub(super) struct Stored {
     newest: AtomicU64,
     restored: OnceLock<Mutex<Restored>>,
     timeline: OnceLock<Timeline>,
-    has_read_notices: AtomicBool,
+    /// The notices that were stored at the start, once for each shard that has yet to take them.
+    untaken: OnceLock<Mutex<Vec<Vec<Arc<Notice>>>>>,
     /// The notices that have a row. Each shard holds one until it has stored the backfill.
     notices: Mutex<Vec<(KeyBuf, Weak<Notice>)>>,
     has_notices: AtomicBool,
@@ -98,6 +99,11 @@ impl NodeShared {
         self.late.stored.restored.get_or_init(|| Mutex::new(read())).lock()
     }
 
+    /// Whether earlier incarnations have left rows.
+    pub(crate) fn had_journals(&self) -> bool {
+        self.restored_backfill().last.is_some()
+    }
+
     #[inline]
     pub(crate) fn backfill_timeline(&self, now: Now) -> Timeline {
         *self
@@ -120,12 +126,14 @@ impl NodeShared {
         batch.push(Op::Put { family: Family::Meta, key, value });
     }
 
-    /// The notices whose backfill an earlier incarnation may not have finished, for the first who asks.
-    pub(super) fn take_stored_notices(&self) -> Vec<Arc<Notice>> {
+    /// The notices whose backfill an earlier incarnation may not have finished. Each of `shards` asks once.
+    pub(super) fn stored_notices(&self, shards: u16) -> Vec<Arc<Notice>> {
+        let read = || Mutex::new(vec![self.read_notices(); shards.into()]);
+        self.late.stored.untaken.get_or_init(read).lock().pop().unwrap_or_default()
+    }
+
+    fn read_notices(&self) -> Vec<Arc<Notice>> {
         let mut notices = Vec::new();
-        if self.late.stored.has_read_notices.swap(true, Ordering::Relaxed) {
-            return notices;
-        }
         let scanned =
             scan(self.store(), KeyRange::prefix(meta::LATE_ROUTES.prefix), |key, value| {
                 let routes = postcard::from_bytes(value).ok();

@@ -20,6 +20,9 @@ pub(crate) enum LeafFrame {
     Changed(Vec<Key>),
     /// The leaf's [pins](super::pins), before its first request on a link.
     Pinned(Vec<Arc<str>>),
+    /// The leaf waits for any frame of the server, such as `Alive`.
+    Probe,
+    Alive,
 }
 
 /// Which retained value of a topic the sender has, if any.

@@ -17,8 +17,11 @@ pub(crate) mod fetches;
 pub(crate) mod frame;
 mod groups;
 mod interest;
+pub(crate) mod loans;
 mod names;
+pub(crate) mod neighbour_routes;
 mod pins;
+pub(crate) mod receipts;
 mod trailers;
 
 use std::sync::{Arc, OnceLock};
@@ -31,7 +34,7 @@ pub(crate) use self::frame::LeafFrame;
 pub(crate) use self::groups::LeafGroups;
 pub(crate) use self::names::{Lineage, Served, SessionNames};
 pub(crate) use self::pins::Pins;
-pub(crate) use self::trailers::{Onward, Upward};
+pub(crate) use self::trailers::{Lent, Onward, Upward};
 use crate::shared::NodeShared;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,6 +52,8 @@ pub(crate) struct Leaves {
     pinned: OnceLock<Vec<Arc<str>>>,
     /// The peers that serve clients and are no leaves.
     pub(crate) servers: RwLock<Arc<[NodeKey]>>,
+    /// The neighbours to which this leaf has a link.
+    pub(crate) neighbours: RwLock<Vec<NodeKey>>,
 }
 
 impl Leaves {

@@ -2,6 +2,8 @@
 
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
+use verge_model::NodeKey;
 
 use crate::shard::api::SessionNo;
 
@@ -15,12 +17,19 @@ pub(crate) enum Lineage {
 }
 
 /// A session that had a message at the accepting leaf.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Served {
     /// A hash of its client.
     pub(crate) name: u64,
     /// Its ownership epoch, or a lower one.
     pub(crate) epoch: u64,
+}
+
+impl Served {
+    /// A name that holds only at the session's node, for one that had a [loan](super::loans) there.
+    pub(crate) fn at(node: NodeKey, session: SessionNo) -> Self {
+        Self { name: node.0 ^ session.0.wrapping_mul(0x9e37_79b9_7f4a_7c15), epoch: 0 }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +59,10 @@ impl SessionNames {
         if let Some(named) = self.0.write().get_mut(&session) {
             (named.served.epoch, named.is_sealed) = (epoch, true);
         }
+    }
+
+    pub(crate) fn is_sealed(&self, session: SessionNo) -> bool {
+        self.0.read().get(&session).is_some_and(|named| named.is_sealed)
     }
 
     pub(crate) fn forget(&self, session: SessionNo) {

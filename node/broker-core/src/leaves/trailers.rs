@@ -7,7 +7,7 @@ use verge_mesh_proto::internal::trailer::{self, Field};
 use verge_model::Millis;
 
 use super::Served;
-use crate::record::{ABROAD, ForwardRecord, SERVED_GROUP, SERVED_SESSIONS, UPWARD};
+use crate::record::{ABROAD, ForwardRecord, LOAN, RECEIPT, SERVED_GROUP, SERVED_SESSIONS, UPWARD};
 
 /// A name, and an epoch of variable length.
 const SERVED_BYTES_MAX: usize = 8 + 10;
@@ -21,6 +21,14 @@ pub(crate) struct Upward {
     pub(crate) groups: Vec<Arc<str>>,
 }
 
+/// What a record between two neighbours is, with the place of its message in the [lender](super::loans)'s log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lent {
+    Loan(u64),
+    /// It names the sessions that had the loan, and has no payload.
+    Receipt(u64),
+}
+
 /// What goes with every copy of a message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Onward {
@@ -30,6 +38,8 @@ pub(crate) struct Onward {
     pub(crate) is_from_abroad: bool,
     /// Only on the way to the server.
     pub(crate) upward: Option<Upward>,
+    /// Only between neighbours.
+    pub(crate) lent: Option<Lent>,
 }
 
 impl Onward {
@@ -54,6 +64,11 @@ impl Onward {
         if self.is_from_abroad {
             trailer::put(ABROAD, &[], &mut out);
         }
+        match self.lent {
+            Some(Lent::Loan(place)) => trailer::put(LOAN, &place.to_be_bytes(), &mut out),
+            Some(Lent::Receipt(place)) => trailer::put(RECEIPT, &place.to_be_bytes(), &mut out),
+            None => {}
+        }
         out.into()
     }
 
@@ -61,11 +76,14 @@ impl Onward {
     pub(crate) fn of(record: &[u8]) -> Self {
         let mut onward = Self::default();
         for Field { tag, value } in trailer::fields(ForwardRecord::trailer_of(record)) {
+            let number = value.first_chunk().copied().map(u64::from_be_bytes);
             match (tag, &mut onward.upward) {
                 (UPWARD, _) => {
-                    let accepted = value.first_chunk().copied().map(u64::from_be_bytes).map(Millis);
-                    onward.upward = Some(Upward { accepted, groups: Vec::new() });
+                    onward.upward =
+                        Some(Upward { accepted: number.map(Millis), groups: Vec::new() });
                 }
+                (LOAN, _) => onward.lent = number.map(Lent::Loan),
+                (RECEIPT, _) => onward.lent = number.map(Lent::Receipt),
                 (SERVED_GROUP, Some(upward)) => {
                     upward.groups.extend(str::from_utf8(value).ok().map(Arc::from));
                 }
@@ -113,6 +131,7 @@ mod tests {
             served: (0..20_000).map(|name| Served { name, epoch: !name }).collect(),
             is_from_abroad: true,
             upward: Some(upward),
+            lent: Some(Lent::Receipt(7)),
         };
         let bytes = onward.append_to(record.encode());
         assert_eq!(Onward::of(&bytes), onward);

@@ -28,7 +28,8 @@ impl Planner {
         let LateWindow { age_max, bytes_max } = config.terms.late_window;
         let window = LateWindow { age_max, bytes_max: bytes_max / usize::from(config.count) };
         let keeps = config.mesh && !shared.leaves.is_leaf() && !age_max.is_zero() && bytes_max > 0;
-        let recent = keeps.then(|| Box::new(Recent::of_shard(window, shared)));
+        let recent =
+            keeps.then(|| Box::new(Recent::of_shard(window, config.index.0, config.count, shared)));
         let unrouted = config.mesh.then(|| {
             let (shard, shards) = (config.index.0, config.count);
             Box::new(UnroutedLog::restore(shard, shards, shared.store(), &shared.unrouted))

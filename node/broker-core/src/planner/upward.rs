@@ -60,8 +60,7 @@ impl Planner {
             crosses: true,
             routes: None,
         };
-        self.onward =
-            Some(Box::new(Onward { served, is_from_abroad: false, upward: Some(upward) }));
+        self.onward = Some(Box::new(Onward { served, upward: Some(upward), ..Onward::default() }));
         self.send(BEYOND, message, &record, batch, plan);
         self.onward = None;
     }
@@ -114,6 +113,12 @@ impl Planner {
         self.spread_retained(&matches, message, extent, batch, plan);
         self.send_owed(message, extent, batch, plan);
         self.matches = matches;
+    }
+
+    /// Whether the scope of a message, and the area of a warning, let it go to a neighbour.
+    pub(crate) fn may_lend(&self, message: &Message, extent: Extent, to: NodeKey) -> bool {
+        self.within(message, extent).holds(to, false)
+            && self.warning_in(message).is_none_or(|area| self.shared.places.serves(to, area))
     }
 
     /// Finds members for the groups to which a leaf has returned a message.

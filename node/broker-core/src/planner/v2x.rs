@@ -140,10 +140,11 @@ impl Planner {
                 && delta.may_reach(*node, shared)
         };
         let next_hop = |node| if shared.leaves.is_leaf() { BEYOND } else { node };
-        let owed = BTreeSet::from_iter(peers.iter().copied().filter(is_owed).map(next_hop)).into();
+        let mut owed = BTreeSet::from_iter(peers.iter().copied().filter(is_owed).map(next_hop));
+        owed.extend(shared.leaves.neighbours.read().iter().copied().filter(is_owed));
         // The receiver takes them from the message.
         let message = &mut delta.current.message;
         (message.payload, message.properties) = <_>::default();
-        Box::new(Attachment { record: encode(&delta), owed })
+        Box::new(Attachment { record: encode(&delta), owed: owed.into() })
     }
 }

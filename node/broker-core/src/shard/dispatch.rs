@@ -332,6 +332,9 @@ impl Shard {
             self.forget_recent();
             self.shared.warnings().holders.lock().doubt();
         }
+        if let Some(recent) = &mut self.planner.recent {
+            recent.committed(ticket, self.turn.last_ticket());
+        }
         let (effects, elsewhere) = self.turn.committed(ticket, now.mono);
         match &result {
             Ok(()) => {

@@ -129,9 +129,9 @@ mod tests {
         told(&mut clocks, 60_900, 1, 560_000);
         assert_eq!(since(&mut clocks, 60_900, 510_000), Some(9_965), "a new link began slowly");
         assert_eq!(since(&mut clocks, 60_900, 0), Some(0), "before this node began");
-        assert_eq!(since(&mut clocks, 60_900, u64::MAX), None);
         clocks.history = Duration::from_secs(1_000);
         assert_eq!(since(&mut clocks, 60_900, 0), Some(499_914), "500 s before this node began");
+        assert_eq!(since(&mut clocks, 60_900, u64::MAX), None);
     }
 
     #[test]

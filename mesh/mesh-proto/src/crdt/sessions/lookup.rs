@@ -76,14 +76,16 @@ struct Pending {
     unheard: Option<bool>,
     /// Whether another home in this region answered. This node counts only if it reaches no other.
     is_heard: bool,
-    /// Whether that was another node.
+    /// Whether that was another node, and one of the present homes.
     has_reply: bool,
+    has_asked_neighbours: bool,
     deadline: Millis,
 }
 
 impl Pending {
     fn is_done(&self, silent: &BTreeSet<NodeKey>) -> bool {
-        let units = self.units.iter().filter(|_| !self.is_near);
+        // Each neighbour knows only of itself, and a later owner may be among them.
+        let units = self.units.iter().filter(|_| !self.is_near || self.has_asked_neighbours);
         let is_rest_silent = self.waiting.iter().chain(units).all(|home| silent.contains(home));
         is_rest_silent && !self.is_unanswered() && !self.awaits_abroad()
     }
@@ -142,6 +144,7 @@ impl Registry {
             unheard: None,
             is_heard: is_alone && homes.contains(&self.own),
             has_reply: false,
+            has_asked_neighbours: false,
             deadline,
             client: client.clone(),
         };
@@ -191,7 +194,9 @@ impl Registry {
         let LookupReply { id, entry } = reply;
         let Some(pending) = self.lookups.get_mut(id) else { return };
         pending.is_heard |= pending.waiting.contains(&peer);
-        pending.has_reply |= pending.waiting.contains(&peer);
+        // A former home has not been told of later owners.
+        let is_home = self.homes.of(group_of(pending.client.stable_hash())).contains(&peer);
+        pending.has_reply |= is_home && pending.waiting.contains(&peer);
         if !pending.heard(peer) {
             return;
         }
@@ -296,7 +301,26 @@ impl Registry {
         entry.is_some_and(|entry| !self.abroad.is_abroad(entry.owner_node()))
     }
 
+    /// A leaf that hears no home asks its neighbours, one of which may be the owner.
+    fn ask_neighbours(&mut self, id: u64, fx: &mut Effects) {
+        if fx.routing.neighbours.is_empty() {
+            return;
+        }
+        let Lookups { pending, patient, unanswered, silent, .. } = &mut self.lookups;
+        let all = [pending, patient, unanswered];
+        let Some(lookup) = all.into_iter().find_map(|lookups| lookups.get_mut(&id)) else { return };
+        let is_alone = !lookup.has_reply && lookup.waiting.iter().all(|it| silent.contains(it));
+        if is_alone && !std::mem::replace(&mut lookup.has_asked_neighbours, true) {
+            let ask = Frame::LookupAsk(LookupAsk { id, client: lookup.client.clone() });
+            let neighbours = fx.routing.neighbours.clone();
+            lookup
+                .units
+                .extend(neighbours.into_iter().filter(|it| fx.send(*it, Lane::Control, &ask)));
+        }
+    }
+
     fn answer_if_done(&mut self, id: u64, fx: &mut Effects) {
+        self.ask_neighbours(id, fx);
         if let Some(pending) = self.lookups.remove_if_done(id) {
             answer(pending, fx);
         }

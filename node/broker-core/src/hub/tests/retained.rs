@@ -319,5 +319,5 @@ fn found(stamp: u64, text: &str) -> Found {
     let topic = message.topic.clone();
     let message = (!text.is_empty()).then(|| Arc::new(message));
     let value = RetainedValue { stamp: hlc(stamp), node: PEER, message, extent: Extent::default() };
-    Found { topic, value, due: None }
+    Found { from: value.node, topic, value, due: None }
 }

@@ -235,7 +235,9 @@ impl Shard {
         let (no, id) = (delivery.session, delivery.name());
         let Some(session) = self.sessions.get_mut(&no) else { return false };
         let own = OrderKey { lane: LANE_OWN, seq: delivery.seq };
-        if session.outbound.queued_order(id).is_none_or(|order| order < own) {
+        if session.outbound.queued_order(id).is_none_or(|order| order < own)
+            || would_pass_its_line(session, &delivery.message, own)
+        {
             return false;
         }
         let Some(copy) = session.outbound.take_queued(id) else { return false };
@@ -243,6 +245,19 @@ impl Shard {
         debts::delete(no, &copy, &mut self.turn.batch);
         true
     }
+}
+
+/// Whether an earlier message of the same line is queued behind this place. [`put_behind`] moves messages
+/// beyond the places of those that are still on their way, and a leaf's message does not come a second time
+/// to take its place back.
+pub(super) fn would_pass_its_line(session: &Session, message: &Message, place: OrderKey) -> bool {
+    let is_earlier = |(entry, _): (&Entry, _)| {
+        let id = entry.message.id;
+        is_of(entry, &message.publisher, message.class)
+            && id.node == message.id.node
+            && id < message.id
+    };
+    session.moving.sorts() && session.outbound.after(place).any(is_earlier)
 }
 
 /// `late` has its place at the end of the queue. If a segment brought later messages of its line before, these go

@@ -23,6 +23,7 @@ use super::machine::{MoveEvent, Registry};
 use crate::shard::Shard;
 use crate::shard::api::Answered;
 use crate::shard::api::SessionNo;
+use crate::shard::registry::lookup::Lookup;
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::subscribe::nearby;
 
@@ -122,6 +123,17 @@ impl Shard {
             None => {}
         }
         is_refused || now.mono < due
+    }
+
+    /// A client is back whose token nobody has confirmed. Replicas that were out of reach may answer now.
+    pub(in crate::shard) fn confirm_token_again(&mut self, no: SessionNo, now: Now) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let is_unknown = session.moving.unproven.as_ref().is_some_and(|it| it.instead.is_none());
+        if is_unknown && session.moving.state.registry() == Registry::Answered {
+            session.moving.note_registry_asked();
+            let (client, ticket) = (session.client.clone(), self.number());
+            self.ask_registry(ticket, Lookup::Confirm(client), now);
+        }
     }
 
     /// Whether a node is linked, was, or is a member. A leaf cannot tell.

@@ -5,6 +5,7 @@ use verge_model::{Mutation, NodeKey, Now};
 use verge_mqtt_proto::session::{Entry, InflightState, OrderKey, Outbound};
 use verge_storage::key::LANE_OWN;
 
+use super::merge::would_pass_its_line;
 use super::source::{REMINDER_FIRST, REMINDER_LAST};
 use crate::debts;
 use crate::ledger::Settled;
@@ -89,7 +90,8 @@ impl Shard {
     }
 
     /// Several threads plan messages, so one may come to a segment after one with a later place was given
-    /// to the new owner, who never asks for an earlier one again: it gets a place behind.
+    /// to the new owner, who never asks for an earlier one again: it gets a place behind. So does one that
+    /// would pass an earlier message of its line.
     pub(in crate::shard) fn put_behind_given(
         &mut self,
         no: SessionNo,
@@ -98,7 +100,10 @@ impl Shard {
     ) {
         let sealed = self.sessions.get_mut(&no).and_then(|session| session.sealed_mut());
         let given = sealed.and_then(|sealed| sealed.given);
-        if given.is_some_and(|given| entry.order <= given) {
+        let passes = |session| would_pass_its_line(session, &entry.message, entry.order);
+        if given.is_some_and(|given| entry.order <= given)
+            || self.sessions.get(&no).is_some_and(passes)
+        {
             let behind = OrderKey { lane: LANE_OWN, seq: self.shared.next_queue_seq() };
             debts::move_entry(no, entry, behind, now, &mut self.turn.batch);
         }

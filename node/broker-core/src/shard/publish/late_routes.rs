@@ -39,10 +39,10 @@ impl Shard {
         if stores {
             self.turn.promise(self.config.promise);
         }
-        if let Some(recent) = &mut self.planner.recent
-            && (stores || owes || recent.has_finished())
-        {
-            self.backfill.finished = recent.await_commit();
+        self.backfill
+            .finished
+            .extend(self.planner.recent.iter_mut().flat_map(|it| it.take_finished()));
+        if stores || owes || !self.backfill.finished.is_empty() {
             self.backfill.storing = true;
             self.turn.when_durable(Effect::MadeUp);
         }
@@ -56,7 +56,6 @@ impl Shard {
         self.shared.counters.late_routes_missed(usize::from(!is_stored));
         self.backfill.storing = false;
         self.backfill.finished.clear();
-        self.planner.recent.iter_mut().for_each(|recent| recent.committed());
         self.make_up(now);
     }
 

@@ -386,6 +386,7 @@ impl Shard {
             if let Some(log) = session.moving.claiming() {
                 self.ask_linked(no, log.node, now);
             }
+            self.confirm_token_again(no, now);
             return self.arm(no);
         }
         if let Some(winner) = session.moving.superseded() {

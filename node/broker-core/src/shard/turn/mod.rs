@@ -467,6 +467,11 @@ impl Turn {
         }
     }
 
+    /// The batch after whose commit the store has all writes so far.
+    pub(in crate::shard) fn last_ticket(&self) -> Ticket {
+        Ticket(self.next_ticket - u64::from(self.batch.is_empty()))
+    }
+
     /// Closes the batch, then the mail.
     pub(in crate::shard) fn close(&mut self, copies: &Copies, now: Millis) {
         self.end_cause();

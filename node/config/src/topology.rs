@@ -1,0 +1,131 @@
+//! The keys of a mesh whose units are leaves.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use verge_mqtt_proto::TopicFilter;
+
+use crate::check::wrong;
+use crate::text::{Span, Text};
+use crate::{Config, ConfigError};
+
+const NEIGHBOURS_LIMIT: u8 = 32;
+const PINS_LIMIT: usize = 256;
+
+/// Below it an idle link would be probed all the time, and above it QUIC would end the link.
+const IDLE_DEAD_AFTER: RangeInclusive<Duration> = Duration::from_secs(30)..=Duration::from_secs(60);
+
+/// Which nodes link to each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Topology {
+    /// Every node to every other.
+    Full,
+    /// A unit only to its region's regional nodes, the cloud tier and its neighbours.
+    Leaves,
+}
+
+impl fmt::Display for Topology {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Full => "full",
+            Self::Leaves => "leaves",
+        })
+    }
+}
+
+/// The added keys of `[mesh]`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AddedMesh {
+    /// It is the same at all nodes.
+    pub topology: Topology,
+    /// Most other units to which a leaf links.
+    pub neighbours_max: u8,
+    /// Within how long the Wills of a dead idle leaf are published.
+    pub idle_dead_after: Text<Span>,
+}
+
+impl Default for AddedMesh {
+    fn default() -> Self {
+        let idle_dead_after = Text(Span(Duration::from_secs(45)));
+        Self { topology: Topology::Full, neighbours_max: 8, idle_dead_after }
+    }
+}
+
+impl AddedMesh {
+    pub(crate) fn check(&self, released: &Config) -> Result<(), ConfigError> {
+        let Self { topology, neighbours_max, idle_dead_after } = self;
+        if *neighbours_max > NEIGHBOURS_LIMIT {
+            return wrong(format!(
+                "mesh.neighbours_max = {neighbours_max}: at most {NEIGHBOURS_LIMIT}"
+            ));
+        }
+        if !IDLE_DEAD_AFTER.contains(&idle_dead_after.0.0) {
+            return wrong(format!(
+                "mesh.idle_dead_after = \"{}\": from 30s to 60s",
+                idle_dead_after.0
+            ));
+        }
+        if *topology == Topology::Leaves && released.mesh.wire_max < 2 {
+            return wrong("mesh.topology = \"leaves\" needs a mesh.wire_max of 2 or more");
+        }
+        Ok(())
+    }
+}
+
+/// The added keys of `[retained]`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AddedRetained {
+    /// A leaf keeps their values although none of its clients subscribes to them.
+    pub pinned_filters: Vec<String>,
+}
+
+impl AddedRetained {
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
+        if self.pinned_filters.len() > PINS_LIMIT {
+            return wrong(format!("retained.pinned_filters: at most {PINS_LIMIT} filters"));
+        }
+        self.pinned_filters.iter().try_for_each(|filter| match TopicFilter::parse(filter) {
+            Err(cause) => wrong(format!("retained.pinned_filters: {filter:?}: {cause}")),
+            Ok(_) if filter.starts_with('$') => wrong(format!(
+                "retained.pinned_filters: {filter:?}: give a filter without a $ prefix"
+            )),
+            Ok(_) => Ok(()),
+        })
+    }
+}
+
+/// The added keys of `[auth]`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AddedAuth {
+    /// A leaf keeps their built-in users although none of them has connected there.
+    pub pinned_roles: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_model::Role;
+
+    use crate::Loader;
+
+    #[test]
+    fn what_cannot_work_is_refused_with_its_key() {
+        for (setting, cause) in [
+            ("mesh.topology=star", "mesh.topology"),
+            ("mesh.neighbours_max=33", "at most 32"),
+            ("mesh.idle_dead_after=10s", "from 30s to 60s"),
+            ("retained.pinned_filters=a/#/b", "\"a/#/b\""),
+            ("retained.pinned_filters=$share/g/a", "without a $ prefix"),
+        ] {
+            let mut loader = Loader::new();
+            let error = loader.set(setting).and_then(|()| loader.resolve(Role::Rsu).map(drop));
+            let error = error.unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+}
