@@ -96,3 +96,56 @@ fn neighbours_go_on_together_without_their_server_and_nothing_comes_twice_when_i
     send(&mut signal, AtLeastOnce, 200..201);
     expect(&mut vehicle, 200..201);
 }
+
+#[test]
+fn a_dead_neighbour_holds_up_only_the_qos_2_message_that_it_may_have_delivered() {
+    let site = Site::new();
+    let (mut r, [a, mut b]) = region(&site, "8");
+    linked(&[&a, &b]);
+    let (mut signal, mut vehicle) = (client("signal", &a), client("vehicle", &b));
+    let mut office = client("office", &r);
+    vehicle.subscribe("t", ExactlyOnce);
+    office.subscribe("t", ExactlyOnce);
+    office.disconnect();
+    pause(millis(1_000));
+    r.kill();
+    send(&mut signal, ExactlyOnce, 0..1);
+    expect(&mut vehicle, 0..1);
+    b.kill();
+    send(&mut signal, ExactlyOnce, 2..3);
+    send(&mut signal, AtLeastOnce, 1..2);
+
+    r.start();
+    office.connect_patiently(r.mqtt);
+    // On a busy machine the neighbour may be found silent before it is lent anything.
+    while office.next().text() != "1" {}
+    b.start();
+    vehicle.connect_patiently(b.mqtt);
+    let mut got = [(); 2].map(|()| vehicle.next().text().to_owned());
+    got.sort();
+    assert_eq!(got, ["1", "2"]);
+    until("the unit holds nothing", || a.metric("verge_custody_held", "forward_log_messages") == 0);
+}
+
+#[test]
+fn a_clean_start_elsewhere_gets_what_its_earlier_session_had_behind_the_cut() {
+    let site = Site::new();
+    let (mut r, [mut b]) = region(&site, "8");
+    let mut vehicle = client("vehicle", &b);
+    vehicle.subscribe("t", ExactlyOnce);
+    vehicle.disconnect();
+    pause(millis(1_000));
+    b.kill();
+    vehicle.clean_start = true;
+    vehicle.connect(r.mqtt);
+    vehicle.clean_start = false;
+    vehicle.subscribe("t", ExactlyOnce);
+    pause(millis(1_000));
+    vehicle.disconnect();
+    r.kill();
+    b.start();
+    send(&mut client("signal", &b), ExactlyOnce, 0..5);
+    r.start();
+    vehicle.connect_patiently(r.mqtt);
+    expect(&mut vehicle, 0..5);
+}

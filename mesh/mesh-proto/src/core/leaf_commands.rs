@@ -127,6 +127,16 @@ impl MeshCore {
         }
     }
 
+    /// Lets no fence pass, or lets them run again from their beginning.
+    #[doc(hidden)]
+    pub fn hold_fences(&mut self, is_held: bool) {
+        let Some(leaves) = &mut self.leaves else { return };
+        if std::mem::replace(&mut leaves.fences.is_held, is_held) && !is_held {
+            self.unswept.clear();
+            self.settle();
+        }
+    }
+
     /// See [`Self::ask_fence`].
     #[doc(hidden)]
     #[must_use]

@@ -9,6 +9,8 @@ pub(crate) struct Fences {
     asked: u64,
     begun: u64,
     passed: u64,
+    /// The leaf has messages outside its logs, so no round can end.
+    pub(crate) is_held: bool,
     /// A sweep asks no leaf, so a leaf begins one only behind a fence.
     sweeps: Vec<FencedSweep>,
 }
@@ -37,7 +39,7 @@ impl Fences {
         if self.begun == self.passed {
             self.begun = self.asked;
         }
-        self.begun > self.passed
+        self.begun > self.passed && !self.is_held
     }
 
     /// Ends the round. Returns the sweeps that have waited for it.

@@ -14,7 +14,7 @@ const NEW_DISK: u8 = 49;
 const ABSENT_ROUTES: u8 = 50;
 const ROSTER: u8 = 51;
 pub(super) const ROUTED: u8 = 52;
-const LEAF: u8 = 53;
+pub(super) const LEAF: u8 = 53;
 const PERSONAL: u8 = 54;
 const NEIGHBOURS: u8 = 55;
 

@@ -34,6 +34,13 @@ pub fn is_of_a_connect(frame: &[u8]) -> bool {
     matches!(within(frame), [BEGUN | TAKEN_OVER | LOOKUP_ASK | LOOKUP_REPLY, ..])
 }
 
+/// Whether they are between the hubs of a leaf and its server, one of which may wait for the answer.
+#[doc(hidden)]
+#[must_use]
+pub fn is_of_a_leaf(frame: &[u8]) -> bool {
+    frame.first() == Some(&super::link_frame::LEAF)
+}
+
 /// Whether they are a message that nobody keeps: one of QoS 0.
 #[must_use]
 pub fn is_transient(frame: &[u8]) -> bool {

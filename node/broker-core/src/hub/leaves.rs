@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use verge_mesh_proto::internal::{BEYOND, ContactEvent};
-use verge_mesh_proto::{LinkKind, MeshCore};
+use verge_mesh_proto::{LinkKind, MeshCore, RegistryEntry};
 use verge_model::{Millis, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{QoS, TopicFilter, TopicName};
-use verge_storage::Batch;
+use verge_storage::{Batch, StoreRows as _};
 
 use super::Hub;
 use crate::debts;
@@ -135,9 +135,17 @@ pub(super) fn drop_served(
     }
     plan.deliveries.retain(|(_, delivery)| {
         let as_loan = Served::at(shared.node, delivery.session);
+        let entry = || {
+            let header = shared.store().session(delivery.session.0).ok()??;
+            RegistryEntry::decode(&header.subscription_clock).ok()
+        };
         let has_had = delivery.share.is_none()
-            && (shared.leaves.names.has_had(delivery.session, &onward.served)
-                || onward.served.binary_search(&as_loan).is_ok());
+            && (shared.leaves.names.has_had(
+                delivery.session,
+                &onward.served,
+                delivery.message.id.node,
+                entry,
+            ) || onward.served.binary_search(&as_loan).is_ok());
         if has_had {
             debts::delete_delivery(delivery, batch);
         }

@@ -217,6 +217,7 @@ impl Hub {
         Class::ALL
             .into_iter()
             .for_each(|class| this.core.hold_upward(class, this.lending.is_some()));
+        this.hold_fences();
         this.share_route_head();
         if let Err(error) = this.shared.arrivals.restore(this.shared.store(), &mut this.batch) {
             tracing::error!(%error, "arrival marks cannot be read; late messages may repeat");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use verge_mesh_proto::internal::{BEYOND, NeighbourAsk};
-use verge_mesh_proto::{LinkKind, RegistryEntry};
+use verge_mesh_proto::{LinkKind, MeshCore, RegistryEntry};
 use verge_model::{Class, Extent, Millis, NodeKey, Now};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -16,7 +16,7 @@ use super::Hub;
 use crate::debts;
 use crate::leaves::loans::Loans;
 use crate::leaves::neighbour_routes::NeighbourRoutes;
-use crate::leaves::receipts::{self, Receipt};
+use crate::leaves::receipts::{self, Receipt, Receipts};
 use crate::leaves::{LeafFrame, Lent, Onward, Served};
 use crate::ledger::Qos0Drop;
 use crate::planner::Plan;
@@ -58,7 +58,7 @@ struct Log {
     has_unseen: bool,
     /// Whether it has one that waits for the probe.
     is_probing: bool,
-    /// The hub's last batch with a receipt, until it is committed.
+    /// The hub's last batch with a row of [`receipts`], until it is committed.
     storing: Option<u64>,
     /// The last message that was given to a server.
     carried: u64,
@@ -80,6 +80,11 @@ impl Lending {
         if self.servers == Servers::Probed {
             self.servers = Servers::Heard(Millis(0));
         }
+    }
+
+    /// The messages that wait outside the log for a receipt.
+    pub(super) fn aside(&self) -> u64 {
+        self.classes.iter().map(|log| log.loans.aside).sum()
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Millis> {
@@ -160,12 +165,39 @@ impl Hub {
             let Self { lending: Some(lending), core, shared, .. } = self else { return };
             let log = &mut lending.classes[class as usize];
             log.is_probing &= lending.servers == Servers::Probed;
-            let awaited = log.loans.awaited_until(now.mono, shared.doubt.limit);
+            let wait = log.loans.review(now.mono, shared.doubt.limit, |node| core.is_leaf(node));
             let more = (lends && log.has_unseen).then_some(now.mono);
-            lending.due = lending.due.into_iter().chain(awaited).chain(more).min();
-            let is_held = lends || log.is_probing || awaited.is_some() || log.storing.is_some();
-            core.hold_upward(class, is_held);
+            lending.due = lending.due.into_iter().chain(wait.until).chain(more).min();
+            core.hold_upward(
+                class,
+                lends || log.is_probing || wait.holds_log || log.storing.is_some(),
+            );
+            if log.loans.aside > 0 && !log.loans.has_doubt() && log.storing.is_none() {
+                self.put_back(class);
+            }
         }
+        self.hold_fences();
+    }
+
+    /// A fence says that all is routed, which a message that is set aside is not.
+    pub(super) fn hold_fences(&mut self) {
+        self.core.hold_fences(self.lending.as_ref().is_some_and(|lending| lending.aside() > 0));
+    }
+
+    /// The doubt about the messages that are set aside has ended.
+    #[cold]
+    fn put_back(&mut self, class: Class) {
+        let is_void = |receipt: &Receipt| is_void(&self.core, receipt);
+        let receipts = Receipts { class, store: self.shared.store(), is_void: &is_void };
+        let (Ok(count), ticket) = (receipts.put_back(&mut self.batch), self.next_ticket) else {
+            return;
+        };
+        let Some(lending) = &mut self.lending else { return };
+        let log = &mut lending.classes[class as usize];
+        // Only a look that finds none tells that the last page was stored.
+        log.loans.aside = if count == 0 { 0 } else { log.loans.aside.saturating_sub(count).max(1) };
+        log.storing = Some(ticket);
+        log.loans.store(class, &mut self.batch);
     }
 
     /// Lends the next messages of a class.
@@ -224,16 +256,42 @@ impl Hub {
         self.lending.as_mut()?.classes.get_mut(class as usize)
     }
 
-    /// Records up to this place go to a server: they get the names of the sessions that had them as loans.
-    pub(super) fn attach_receipts(&mut self, class: Class, upto: u64, records: &mut [Bytes]) {
-        let first = self.core.passed_on(BEYOND, class) + 1;
-        let Some(log) = self.log_of(class) else { return };
+    /// Records up to this place go to a server. They get the names of the sessions that had them as loans,
+    /// and those in doubt stay behind.
+    pub(super) fn attach_receipts(&mut self, class: Class, upto: u64, records: &mut Vec<Bytes>) {
+        let Self { lending: Some(lending), core, shared, batch, next_ticket, .. } = self else {
+            return;
+        };
+        let Some(log) = lending.classes.get_mut(class as usize) else { return };
         log.carried = log.carried.max(upto);
+        let first = core.passed_on(BEYOND, class) + 1;
+        let receipts = Receipts { class, store: shared.store(), is_void: &|it| is_void(core, it) };
         if first <= log.loans.last_receipt
-            && let Err(error) =
-                receipts::attach(records, class, first..=upto, self.shared.store(), &mut self.batch)
+            && let Err(error) = receipts.attach(records, first..=upto, batch)
         {
             tracing::error!(%error, "receipts cannot be read; lent messages may arrive twice");
+        }
+        let (mut place, count) = (upto - records.len() as u64, records.len());
+        records.retain(|record| {
+            place += 1;
+            let is_exactly_once =
+                |record: ForwardRecord| record.message.qos == QoS::ExactlyOnce.bits();
+            let stays =
+                log.loans.doubts(place) && ForwardRecord::decode(record).is_ok_and(is_exactly_once);
+            if stays {
+                receipts::set_aside(record.clone(), class, place, batch);
+            }
+            !stays
+        });
+        if records.len() < count {
+            let messages = (count - records.len()) as u64;
+            tracing::warn!(
+                messages,
+                "QoS 2 messages wait for a neighbour that may have delivered them"
+            );
+            (log.loans.aside, log.storing) = (log.loans.aside + messages, Some(*next_ticket));
+            log.loans.store(class, batch);
+            self.hold_fences();
         }
     }
 
@@ -251,9 +309,12 @@ impl Hub {
         else {
             return;
         };
+        let is_aside = of.qos == QoS::ExactlyOnce && log.loans.doubts(place);
+        let is_here = is_aside || place > log.carried.max(passed) && place <= log.loans.seen;
         log.loans.note_receipt(from, place);
-        if !served.is_empty() && place > log.carried.max(passed) && place <= log.loans.seen {
-            Receipt { message: of.id, served }.store(class, place, from, &mut self.batch);
+        if is_here && !served.is_empty() {
+            let log_id = self.core.info(from).map_or(0, |info| info.log_id);
+            Receipt { message: of.id, from, log_id, served }.store(class, place, &mut self.batch);
             (log.loans.last_receipt, log.storing) =
                 (place.max(log.loans.last_receipt), Some(ticket));
             self.promise = self.shared.rules.custody_promise(of.topic.as_str(), self.promise);
@@ -319,6 +380,12 @@ impl Hub {
         self.core
             .answer_neighbour(ask, header.map(|header| RegistryEntry::new(header.claim, false)));
     }
+}
+
+/// Whether a neighbour has lost what it queued. Its sessions then need the server's copy after all.
+fn is_void(core: &MeshCore, Receipt { from, log_id, .. }: &Receipt) -> bool {
+    core.info(*from)
+        .map_or_else(|| core.forgotten().any(|node| node == *from), |info| info.log_id != *log_id)
 }
 
 struct Loan {

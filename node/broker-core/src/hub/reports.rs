@@ -98,6 +98,7 @@ impl Hub {
         let (shared, mut held) = (&*self.shared, self.components.holdings(&self.shared));
         // Before the forward logs, to which these move.
         held[Part::Unrouted] = shared.unrouted.messages() + shared.late.unrouted();
+        held[Part::Forwarded] += self.lending.as_ref().map_or(0, |lending| lending.aside());
         for log in shared.store().logs()? {
             let part = match log {
                 LogKey::Forward { class: Class::Copies, .. } => continue,

@@ -7,8 +7,9 @@
 //!    |                      |--the message, with their names-->| delivers to all others
 //! ```
 //!
-//! The leaf keeps custody, so a loan that reaches nobody loses nothing. It gives a server no message while a
-//! receipt is missing, because the sessions that had the loan would get the message again.
+//! The leaf keeps custody, so a loan that reaches nobody loses nothing. Without its receipt, the sessions that
+//! had a loan would get the message again. So the log waits a moment for missing receipts, and then its
+//! QoS 2 messages that lack one are [set aside](super::receipts::set_aside) while all others go on.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,12 +21,14 @@ use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, Op, Store};
 
-/// How long the receipts of messages below QoS 2 are waited for.
+/// How long the log waits for a receipt.
 const RECEIPT_WAIT: Duration = Duration::from_secs(2);
 
 /// The last loans to a neighbour that has not answered all.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 struct Open {
+    /// No earlier loan lacks its receipt.
+    first: u64,
     last: u64,
     last_exactly_once: Option<u64>,
 }
@@ -37,6 +40,8 @@ pub(crate) struct Loans {
     pub(crate) seen: u64,
     /// The last message that has a stored [receipt](super::receipts).
     pub(crate) last_receipt: u64,
+    /// How many messages are set aside.
+    pub(crate) aside: u64,
     open: BTreeMap<NodeKey, Open>,
     /// When each of those neighbours last answered, or got its first open loan.
     #[serde(skip)]
@@ -61,7 +66,7 @@ impl Loans {
     }
 
     pub(crate) fn note_loan(&mut self, to: NodeKey, place: u64, qos: QoS) {
-        let open = self.open.entry(to).or_default();
+        let open = self.open.entry(to).or_insert(Open { first: place, ..Open::default() });
         open.last = place;
         if qos == QoS::ExactlyOnce {
             open.last_exactly_once = Some(place);
@@ -72,6 +77,7 @@ impl Loans {
     pub(crate) fn note_receipt(&mut self, from: NodeKey, place: u64) {
         self.progress.remove(&from);
         if let Some(open) = self.open.get_mut(&from) {
+            open.first = open.first.max(place.saturating_add(1));
             open.last_exactly_once.take_if(|last| *last <= place);
             if open.last <= place {
                 self.open.remove(&from);
@@ -79,22 +85,47 @@ impl Loans {
         }
     }
 
-    /// Until when receipts are waited for, if any are. A neighbour that has not answered by then is given up,
-    /// and its sessions may get those messages twice.
-    pub(crate) fn awaited_until(&mut self, now: Millis, doubt_max: Duration) -> Option<Millis> {
-        let mut until = None;
+    /// Whether a QoS 2 message at this place may have been lent, and lacks its receipt.
+    pub(crate) fn doubts(&self, place: u64) -> bool {
+        self.open.values().any(|open| open.first <= place && Some(place) <= open.last_exactly_once)
+    }
+
+    /// Whether any does.
+    pub(crate) fn has_doubt(&self) -> bool {
+        self.open.values().any(|open| open.last_exactly_once.is_some())
+    }
+
+    /// Gives up the neighbours that are gone, or have not answered in time. Their sessions may get those
+    /// messages twice.
+    pub(crate) fn review(
+        &mut self,
+        now: Millis,
+        doubt_max: Duration,
+        is_member: impl Fn(NodeKey) -> bool,
+    ) -> Wait {
+        let mut wait = Wait::default();
         self.open.retain(|node, open| {
-            let wait = if open.last_exactly_once.is_some() { doubt_max } else { RECEIPT_WAIT };
-            let due = *self.progress.entry(*node).or_insert(now) + wait;
-            if due <= now {
+            let since = *self.progress.entry(*node).or_insert(now);
+            let doubt_ends = open.last_exactly_once.map(|_| since + doubt_max);
+            let ends = [since + RECEIPT_WAIT].into_iter().chain(doubt_ends);
+            let Some(next) = ends.filter(|end| *end > now && is_member(*node)).min() else {
                 self.progress.remove(node);
                 return false;
-            }
-            until = Some(until.map_or(due, |until: Millis| until.min(due)));
+            };
+            wait.holds_log |= now < since + RECEIPT_WAIT;
+            wait.until = Some(wait.until.map_or(next, |until| until.min(next)));
             true
         });
-        until
+        wait
     }
+}
+
+/// What missing receipts hold up.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Wait {
+    pub(crate) holds_log: bool,
+    /// When that is to be reviewed.
+    pub(crate) until: Option<Millis>,
 }
 
 #[cfg(test)]
@@ -115,12 +146,15 @@ mod tests {
         loans.store(Class::Control, &mut batch);
         store.commit(&[batch], false).unwrap();
         let mut loans = Loans::restore(Class::Control, &store);
-        assert_eq!(loans.awaited_until(Millis(0), DOUBT_MAX), Some(Millis(300_000)));
+        let wait = |holds_log, until| Wait { holds_log, until: Some(Millis(until)) };
+        assert_eq!(loans.review(Millis(0), DOUBT_MAX, |_| true), wait(true, 2_000));
+        assert_eq!(loans.review(Millis(2_000), DOUBT_MAX, |_| true), wait(false, 300_000));
+        assert_eq!([0, 1, 2].map(|place| loans.doubts(place)), [false, true, false]);
         loans.note_receipt(NEIGHBOUR, 1);
-        assert_eq!(loans.awaited_until(Millis(10), DOUBT_MAX), Some(Millis(2_010)));
-        assert_eq!(loans.awaited_until(Millis(2_010), DOUBT_MAX), None);
+        assert!(!loans.has_doubt());
+        assert_eq!(loans.review(Millis(3_000), DOUBT_MAX, |_| true), wait(true, 5_000));
+        assert_eq!(loans.review(Millis(5_000), DOUBT_MAX, |_| true), Wait::default());
         loans.note_loan(NEIGHBOUR, 3, QoS::ExactlyOnce);
-        loans.note_receipt(NEIGHBOUR, 3);
-        assert_eq!(loans.awaited_until(Millis(2_020), DOUBT_MAX), None);
+        assert_eq!(loans.review(Millis(5_010), DOUBT_MAX, |_| false), Wait::default());
     }
 }

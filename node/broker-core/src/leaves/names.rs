@@ -3,6 +3,7 @@
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
+use verge_mesh_proto::RegistryEntry;
 use verge_model::NodeKey;
 
 use crate::shard::api::SessionNo;
@@ -21,7 +22,7 @@ pub(crate) enum Lineage {
 pub(crate) struct Served {
     /// A hash of its client.
     pub(crate) name: u64,
-    /// Its ownership epoch, or a lower one.
+    /// Its ownership epoch, or an earlier one that it has had.
     pub(crate) epoch: u64,
 }
 
@@ -55,6 +56,13 @@ impl SessionNames {
         }
     }
 
+    /// A session has another claim.
+    pub(crate) fn note_epoch(&self, session: SessionNo, epoch: u64) {
+        if let Some(named) = self.0.write().get_mut(&session).filter(|named| !named.is_sealed) {
+            named.served.epoch = epoch;
+        }
+    }
+
     pub(crate) fn seal(&self, session: SessionNo, epoch: u64) {
         if let Some(named) = self.0.write().get_mut(&session) {
             (named.served.epoch, named.is_sealed) = (epoch, true);
@@ -79,13 +87,34 @@ impl SessionNames {
     }
 
     /// Whether a session continues one of `served`, which is sorted. An older segment does not: its owner
-    /// waits for that copy to tell the order.
-    pub(crate) fn has_had(&self, session: SessionNo, served: &[Served]) -> bool {
+    /// waits for that copy to tell the order. `origin` accepted the message, and
+    /// `entry` gives the session's registry entry, if it is stored.
+    pub(crate) fn has_had(
+        &self,
+        session: SessionNo,
+        served: &[Served],
+        origin: NodeKey,
+        entry: impl FnOnce() -> Option<RegistryEntry>,
+    ) -> bool {
         let Some(named) = self.0.read().get(&session).copied() else { return false };
         let found = served.binary_search_by_key(&named.served.name, |served| served.name);
+        let Ok(Served { epoch, .. }) = found.map(|at| served[at]) else { return false };
         named.lineage == Lineage::Travelled
-            && found.is_ok_and(|at| !named.is_sealed || named.served.epoch >= served[at].epoch)
+            && (!named.is_sealed || named.served.epoch >= epoch)
+            && entry().is_none_or(|entry| !began_after(&entry, epoch, origin))
     }
+}
+
+/// Whether a session began after its client had one under `epoch`, and takes over nothing of that one.
+///
+/// A clean start gets its epoch a round trip after it begins. What it has had at `origin` until then is known by
+/// its segment there, which stays open until the copy is routed.
+fn began_after(entry: &RegistryEntry, epoch: u64, origin: NodeKey) -> bool {
+    let earlier = epoch..entry.generation.epoch;
+    !earlier.is_empty()
+        && !entry
+            .open_fragments()
+            .any(|segment| segment.node == origin || earlier.contains(&segment.epoch))
 }
 
 #[cfg(test)]
@@ -103,10 +132,10 @@ mod tests {
         let names = SessionNames::default();
         let had = [Lineage::BeganHere, Lineage::Travelled, Lineage::BeganHere].map(|lineage| {
             names.note(SESSION, under(3), lineage);
-            names.has_had(SESSION, &[under(2)])
+            names.has_had(SESSION, &[under(2)], NodeKey(2), || None)
         });
         assert_eq!(had, [false, true, true]);
-        assert!(!names.has_had(SESSION, &[Served { name: 8, epoch: 2 }]));
+        assert!(!names.has_had(SESSION, &[Served { name: 8, epoch: 2 }], NodeKey(2), || None));
     }
 
     #[test]
@@ -116,6 +145,22 @@ mod tests {
         assert_eq!(names.served(SESSION, true), Some(under(0)));
         names.seal(SESSION, 3);
         assert_eq!(names.served(SESSION, true), None);
-        assert_eq!([2, 3, 4].map(|at| names.has_had(SESSION, &[under(at)])), [true, true, false]);
+        assert_eq!(
+            [2, 3, 4].map(|at| names.has_had(SESSION, &[under(at)], NodeKey(2), || None)),
+            [true, true, false]
+        );
+    }
+
+    #[test]
+    fn a_clean_start_has_not_had_what_an_earlier_session_of_its_client_got() {
+        let names = SessionNames::default();
+        names.note(SESSION, under(0), Lineage::Travelled);
+        let mut entry = RegistryEntry::new(verge_model::Claim { epoch: 3, node: NodeKey(1) }, true);
+        entry.begin_anew();
+        let entry = || Some(entry.clone());
+        assert_eq!(
+            [2, 3].map(|at| names.has_had(SESSION, &[under(at)], NodeKey(2), entry)),
+            [false, true]
+        );
     }
 }

@@ -5,16 +5,17 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use verge_broker_core::ledger::Qos0Drop;
 use verge_mesh::{LinkInfo, SendError};
-use verge_mesh_proto::wire::{is_of_a_connect, is_transient, may_be_left_out};
+use verge_mesh_proto::wire::{is_of_a_connect, is_of_a_leaf, is_transient, may_be_left_out};
 use verge_mesh_proto::{LANE_BUSY_BYTES, LANE_CROWDED_BYTES};
 use verge_model::{NodeId, NodeKey, Role};
 use verge_service::mesh::links::core_lane;
 
 use super::Driver;
 
-/// Whether a CONNECT may be waiting for the reply to a frame.
+/// Whether a CONNECT or a message for a neighbour may be waiting for the reply to a frame.
 pub(super) fn is_request(lane: verge_mesh::Lane, frame: &[u8]) -> bool {
-    lane == verge_mesh::Lane::Control && (is_of_a_connect(frame) || may_be_left_out(frame))
+    lane == verge_mesh::Lane::Control
+        && (is_of_a_connect(frame) || is_of_a_leaf(frame) || may_be_left_out(frame))
 }
 
 impl Driver {

@@ -85,6 +85,7 @@ impl Shard {
         let had = had && !session.is_for_another_stream(&delivery);
         if session.moving.is_importing() {
             self.note_straight(&delivery, had, now);
+            self.note_if_routed_late(&delivery);
             self.note_if_recent(&delivery, now);
         }
         if had {

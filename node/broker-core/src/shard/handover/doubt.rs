@@ -4,6 +4,7 @@
 //! | A QoS 2 message to the client | is in doubt until |
 //! |---|---|
 //! | pulled from a log segment | every segment of the same or a later epoch is imported |
+//! | accepted by a leaf that has a segment | the same |
 //! | that the segment's node had itself imported, or got beside a rival | every other segment is |
 //! | queued before a local resume, or from another node | the registry says that no other node had the client |
 //! | the same, if one had | that node's segment is imported |

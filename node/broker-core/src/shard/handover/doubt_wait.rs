@@ -126,8 +126,9 @@ impl Shard {
     /// A message that a segment brought has come directly too, so no earlier owner can have sent it.
     /// Returns whether it was set aside.
     pub(in crate::shard) fn clears_doubt(&mut self, delivery: &Delivery) -> bool {
-        let session = self.sessions.get_mut(&delivery.session);
-        let Some(session) = session.filter(|_| delivery.qos == QoS::ExactlyOnce) else {
+        let is_direct =
+            delivery.qos == QoS::ExactlyOnce && self.segment_at_its_leaf(delivery).is_none();
+        let Some(session) = self.sessions.get_mut(&delivery.session).filter(|_| is_direct) else {
             return false;
         };
         let name = delivery.name();
@@ -135,6 +136,35 @@ impl Shard {
             session.moving.change().note_direct(name);
         }
         session.outbound.aside().any(|entry| entry.name() == name)
+    }
+
+    /// The session's oldest segment at the leaf that accepted a message. A server routes such a message when
+    /// it arrives, which may be after an owner has pulled it from that segment and sent it.
+    fn segment_at_its_leaf(&self, delivery: &Delivery) -> Option<Claim> {
+        let (origin, leaves) = (delivery.message.id.node, &self.shared.leaves);
+        if !leaves.are_used()
+            || origin == self.config.node
+            || leaves.servers.read().contains(&origin)
+        {
+            return None;
+        }
+        self.sessions
+            .get(&delivery.session)?
+            .moving
+            .claims()
+            .find(|log| log.node == origin)
+            .copied()
+    }
+
+    /// Notes a QoS 2 message that is in doubt as if it came from [such a segment](Self::segment_at_its_leaf).
+    pub(in crate::shard) fn note_if_routed_late(&mut self, delivery: &Delivery) {
+        let log = self.segment_at_its_leaf(delivery).filter(|_| delivery.qos == QoS::ExactlyOnce);
+        let session = self.sessions.get_mut(&delivery.session);
+        let Some((log, moves)) = log.zip(session.and_then(|it| it.moving.kept())) else { return };
+        if moves.unheard().next().is_some() {
+            let origin = Origin::Segment { log, from_epoch: log.epoch };
+            moves.doubt.origins.entry(delivery.name()).or_insert(origin);
+        }
     }
 
     /// Notes a QoS 2 message that no earlier owner of a restored session can have sent.

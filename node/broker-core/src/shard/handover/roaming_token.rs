@@ -37,6 +37,8 @@ pub(crate) struct Unproven {
     pub(super) refusal: Option<Refusal>,
     /// The earlier owner that the registry replicas know.
     pub(super) instead: Option<Claim>,
+    /// Whether they are asked a second time, and so may know this claim and the named one from this node.
+    pub(super) is_asked_again: bool,
 }
 
 /// The token of a session that is served under this claim.
@@ -131,6 +133,7 @@ impl Shard {
         let is_unknown = session.moving.unproven.as_ref().is_some_and(|it| it.instead.is_none());
         if is_unknown && session.moving.state.registry() == Registry::Answered {
             session.moving.note_registry_asked();
+            session.moving.change().unproven.iter_mut().for_each(|it| it.is_asked_again = true);
             let (client, ticket) = (session.client.clone(), self.number());
             self.ask_registry(ticket, Lookup::Confirm(client), now);
         }
@@ -189,12 +192,14 @@ impl Shard {
         let (Some(unproven), Some(named)) = (moves.unproven.take(), moves.claiming()) else {
             return;
         };
-        match owner {
+        let is_known = session.entry.as_ref().is_some_and(|entry| entry.has_subscriptions());
+        let is_echo = unproven.is_asked_again && owner == Some(session.claim);
+        match if is_echo { is_known.then_some(named) } else { owner } {
             // It was at this very node since, and is no more.
             Some(owner) if owner > named => return self.claim_beyond(no, owner, now),
             Some(owner) if owner == named => {}
             // They may not have heard of it yet.
-            instead => moves.unproven = Some(Unproven { refusal: None, instead }),
+            instead => moves.unproven = Some(Unproven { instead, ..Unproven::default() }),
         }
         let (client, claim) = (session.client.clone(), session.claim);
         self.put_registry(no);
