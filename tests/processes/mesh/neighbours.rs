@@ -121,9 +121,14 @@ fn a_dead_neighbour_holds_up_only_the_qos_2_message_that_it_may_have_delivered()
     while office.next().text() != "1" {}
     b.start();
     vehicle.connect_patiently(b.mqtt);
-    let mut got = [(); 2].map(|()| vehicle.next().text().to_owned());
-    got.sort();
-    assert_eq!(got, ["1", "2"]);
+    // At QoS 1 the loan and the server's copy may both come.
+    let mut got = Vec::new();
+    while !["1", "2"].iter().all(|text| got.contains(&(*text).to_owned())) {
+        got.push(vehicle.next().text().to_owned());
+    }
+    vehicle.work(millis(1_000));
+    got.extend(std::iter::from_fn(|| vehicle.take()).map(|message| message.text().to_owned()));
+    assert_eq!(got.iter().filter(|text| *text == "2").count(), 1, "{got:?}");
     until("the unit holds nothing", || a.metric("verge_custody_held", "forward_log_messages") == 0);
 }
 

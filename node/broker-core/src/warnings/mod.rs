@@ -25,7 +25,7 @@ impl Host for NodeShared {
     }
 
     fn is_peer(&self, node: NodeKey) -> bool {
-        self.peers().contains(&node)
+        self.peers().contains(&node) || self.leaves.neighbours.read().contains(&node)
     }
 
     fn in_region(&self, node: NodeKey) -> bool {
