@@ -33,7 +33,8 @@ pub(super) fn unsettled(world: &mut World) -> Option<String> {
                 core.own_routes().any(|route| route.starts_with(GROUP) && filter.ends_with(route))
             };
             let neighbours = BTreeSet::from_iter(core.linked_neighbours());
-            for (origin, _, own) in routes.iter().filter(|it| neighbours.contains(&it.0.key())) {
+            let linked = routes.iter().filter(|(origin, ..)| neighbours.contains(&origin.key()));
+            for (origin, _, own) in linked {
                 let of = core.remote_routes().filter(|(key, _)| *key == origin.key());
                 if *own != of.map(|(_, filter)| filter.to_string()).collect() {
                     return Some(format!("{} lacks routes of its neighbour {origin}", node.id));
