@@ -227,7 +227,8 @@ impl Node {
             .with_doubt_max(config.handover.doubt_max.0.0)
             .with_copies(config.session.copying());
         let hub = HubMailbox::default();
-        let personal = leaves::prepare(&config, &shared, (&access, &hub), &*store)?;
+        let topology = leaves::Setup::prepare(&config, &shared, (&access, &hub), &*store)
+            .map_err(|error| StartError::Access(error.to_string()))?;
         shared.failed_logins.set_delay_max(config.auth.failure_delay_max.0.0);
         shared.places.set_node_range(config.v2x.node_range_m);
         stored_settings.iter().for_each(|it| shared.apply_queue_setting(it));
@@ -250,12 +251,6 @@ impl Node {
         let functions = Arc::new(functions);
         let (restored, mesh_restored) =
             restored::load(&store, &shared, settings::shard_count(&config))?;
-        verge_service::mesh::leaves::fix_topology(
-            config.added.mesh.topology,
-            &mesh_restored,
-            &*store,
-        )
-        .map_err(|error| StartError::Access(error.to_string()))?;
         let (sessions, damaged) = (restored.sessions.len(), restored.damaged);
 
         let count = settings::shard_count(&config);
@@ -318,17 +313,11 @@ impl Node {
                         mesh.listeners.iter_mut().for_each(|url| *url = grant.advertised(url));
                     }
                     let mut core = MeshCore::new(mesh, mesh_restored, clock.now(), rand::random());
-                    if personal.is_some() {
-                        verge_service::mesh::leaves::set_up(
-                            &mut core,
-                            &config.added.mesh,
-                            clock.now(),
-                        );
-                    }
+                    topology.iter().for_each(|it| it.begin(&mut core, &config, clock.now()));
                     core.prove_relayed(issuers.prover(config.mesh.verify_relayed));
                     core.obey(Arc::clone(&shared.grants));
                     core.open_settings(stored_settings, issuers);
-                    personal.into_iter().for_each(|personal| personal.open(&mut core));
+                    topology.into_iter().for_each(|it| it.open_personal(&mut core));
                     if shared.realms.has_older_sessions() {
                         core.tell_of_older_sessions();
                     }

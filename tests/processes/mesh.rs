@@ -29,6 +29,7 @@ mod restored;
 mod stalls;
 mod storms;
 mod things;
+mod topology;
 mod traffic;
 mod versions;
 mod work_queues;

@@ -64,8 +64,13 @@ impl Site {
         file.display().to_string()
     }
 
-    /// A node that is not started, of the development mesh of this site's home.
+    /// A node that is not started, of the development mesh of this site's home. It links to all others.
     pub(crate) fn mesh_node(&self, name: &str, role: &str, join: &[&Node]) -> Node {
+        self.default_mesh_node(name, role, join).with(["mesh.topology=full"])
+    }
+
+    /// As [`Self::mesh_node`], with the default topology.
+    pub(crate) fn default_mesh_node(&self, name: &str, role: &str, join: &[&Node]) -> Node {
         let mut node = self.node(name);
         node.args(["--role", role, "--set", "mesh.dev=true"]);
         in_mesh(&mut node, join);

@@ -50,6 +50,26 @@ fn every_invariant_holds_with_neighbours_without_a_spare_server() {
     holds_in(Topology::Neighbours, needs_no_spare_server);
 }
 
+/// A unit closes its links when it changes, and these families judge what needs links that never fail.
+fn bears_broken_links(family: Family) -> bool {
+    spares_a_server(family) && ![Family::Hasty, Family::GroupsOffline].contains(&family)
+}
+
+#[test]
+fn every_invariant_holds_while_units_become_leaves() {
+    holds_in(Topology::ToLeaves, bears_broken_links);
+}
+
+#[test]
+fn every_invariant_holds_while_leaves_become_peers() {
+    holds_in(Topology::ToFull, bears_broken_links);
+}
+
+#[test]
+fn every_invariant_holds_while_the_topology_changes_to_and_fro() {
+    holds_in(Topology::ToAndFro, bears_broken_links);
+}
+
 #[test]
 fn seeds_that_found_a_fault_with_leaves() {
     for seed in [

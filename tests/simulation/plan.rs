@@ -128,6 +128,7 @@ impl Plan {
             maker.messages();
         }
         maker.trouble();
+        maker.plan.acts.extend(topology.changes(family.trouble(), &mut maker.rng));
         maker.plan.acts.sort_by_key(|(at, _)| *at);
         topology.extend(&mut maker.plan.sites);
         maker.plan

@@ -7,6 +7,9 @@ pub use crate::crdt::sessions::entry::tombstones::Unsubscribed;
 pub use crate::core::neighbours::NeighbourAsk;
 pub use crate::core::starts::{DiskCopies, Starts};
 
+pub use crate::core::topology::TopologyView;
 pub use crate::leaves::ContactEvent;
+pub use crate::leaves::choice::{Obstacle, Stance};
+pub use crate::leaves::stored::StoredTopology;
 pub use crate::regions::BEYOND;
 pub use crate::settings::personal::StoredCopies;

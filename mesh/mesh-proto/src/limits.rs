@@ -28,6 +28,12 @@ pub const SWIM_PACKET_BYTES_MAX: usize = 1_100;
 /// Most members kept, and so most peers: a region has tens to some hundreds.
 pub const MEMBERS_MAX: usize = 4_096;
 
+/// Most messages in a log of a unit that begins to change between leaf and peer.
+pub(crate) const CHANGE_BACKLOG_MAX: u64 = 4_096;
+
+/// Most leaves that become peers again for a node of an earlier release. A mesh with more refuses that node.
+pub(crate) const LEAVES_BESIDE_RELEASES_MAX: usize = 256;
+
 /// Longest region name, as a node id.
 pub const REGION_BYTES_MAX: usize = 63;
 

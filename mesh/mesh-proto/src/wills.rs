@@ -231,6 +231,12 @@ impl Wills {
         self.forget_life((node, true));
     }
 
+    /// This node has become a leaf, which keeps only its own Wills. Their owners tell other keepers.
+    pub(crate) fn keep_only_of(&mut self, own: NodeKey) {
+        let others = self.kept.keys().copied().filter(|(node, _)| *node != own);
+        Vec::from_iter(others).into_iter().for_each(|life| self.forget_life(life));
+    }
+
     fn forget_life(&mut self, life: Life) {
         if let Some(owner) = self.kept.remove(&life) {
             self.bytes -=

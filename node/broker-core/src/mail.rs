@@ -117,6 +117,8 @@ pub enum ToHub {
     },
     /// A client of this leaf waits for these personal settings.
     WantSettings(Vec<String>),
+    /// `mesh.topology` has been reloaded.
+    Topology(verge_mesh_proto::internal::Stance),
     /// A question of another thread.
     Inspect(Box<dyn FnOnce(&Hub) + Send>),
 }

@@ -235,12 +235,12 @@ impl Planner {
         if message.retain && !stored && message.properties.writer().is_some() {
             self.follow_with_kept(message, |_| true, now, batch, &mut plan);
         }
-        if self.shared.leaves.is_leaf() {
-            self.send_upward(topic, message, extent, now, batch, &mut plan);
-        } else if self.defers(topic, message.qos) && self.defer(topic, message, extent, batch) {
+        if self.keeps_back(topic, message.qos) && self.defer(topic, message, extent, batch) {
             plan.stored = true;
             // It is too early to say that nobody wants it.
             plan.recipients += 1;
+        } else if self.shared.leaves.is_leaf() {
+            self.send_upward(topic, message, extent, now, batch, &mut plan);
         } else {
             if self.keeps(topic, message.qos) {
                 let kept = self.kept(topic, message, extent, Vec::new(), now);

@@ -4,6 +4,8 @@
 //! locally, and stores it with the list of those who had it. Once it has the routes, the accepting shard
 //! plans the message again for everybody else. New messages join the log until it is empty, which keeps
 //! each publisher's order.
+//!
+//! A unit does the same while it changes between leaf and peer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,6 +17,8 @@ use verge_storage::internal::meta;
 use verge_storage::key::{KeyBuf, KeyRange};
 use verge_storage::record::MessageRecord;
 use verge_storage::{Batch, Family, Op, Store, StoreError};
+
+use crate::leaves::Served;
 
 /// Most messages that are planned in one turn: a few milliseconds.
 const PAGE_ROWS: usize = 1_024;
@@ -57,6 +61,20 @@ pub(crate) struct Row {
     pub(crate) sessions: Vec<u64>,
     /// The shared subscriptions that had it. A work queue is named by its `$share` group.
     pub(crate) groups: Vec<Arc<str>>,
+    /// The names by which those sessions are known if they move meanwhile. They follow the other fields.
+    #[serde(skip)]
+    pub(crate) served: Vec<Served>,
+}
+
+impl Row {
+    fn encode(&self) -> Bytes {
+        postcard::to_stdvec(&(self, &self.served)).expect("a message can be encoded").into()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, postcard::Error> {
+        let (row, rest) = postcard::take_from_bytes(bytes)?;
+        Ok(Self { served: postcard::from_bytes(rest).unwrap_or_default(), ..row })
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,7 +149,7 @@ impl UnroutedLog {
         }
         self.counted += 1;
         let key: KeyBuf = self.prefix.iter().copied().chain(seq.to_be_bytes()).collect();
-        let value = Bytes::from(postcard::to_stdvec(row).expect("a message can be encoded"));
+        let value = row.encode();
         if let Some(tail) = &mut self.tail {
             tail.push((Bytes::copy_from_slice(&key), value.clone()));
         }
@@ -178,7 +196,7 @@ impl UnroutedLog {
         };
         let rows = rows.iter().filter_map(|(key, value)| {
             batch.push(Op::Delete { family: Family::Meta, key: KeyBuf::from_slice(key) });
-            postcard::from_bytes(value)
+            Row::decode(value)
                 .inspect_err(|error| tracing::error!(%error, "an unrouted message is damaged"))
                 .ok()
         });
@@ -190,6 +208,9 @@ impl UnroutedLog {
         let left = std::mem::take(&mut self.leaving);
         self.counted -= left;
         node.0.fetch_sub(left, Ordering::AcqRel);
+        if self.phase == Phase::Replaying && node.lacks_routes() {
+            (self.phase, self.tail) = (Phase::Waiting, None);
+        }
         self.phase == Phase::Replaying
     }
 
@@ -246,7 +267,13 @@ mod tests {
 
         fn add(&mut self, log: &mut UnroutedLog, seq: u64) -> bool {
             let (message, extent) = (message(), Extent::default());
-            let row = Row { message, extent, sessions: vec![seq], groups: Vec::new() };
+            let row = Row {
+                message,
+                extent,
+                sessions: vec![seq],
+                groups: Vec::new(),
+                served: Vec::new(),
+            };
             log.add(&row, seq, &self.node, &mut self.batch)
         }
 

@@ -24,6 +24,7 @@ use verge_runtime::descriptors;
 use verge_service::admin::remote::Remote;
 use verge_service::admin::server::AdminServer;
 use verge_service::fleet::Managed;
+use verge_service::mesh::leaves;
 use verge_service::mesh::links::{advertised, identity_anew, listen_addr};
 use verge_service::mesh::names::{NameWatch, resolve_own};
 use verge_service::telemetry::otlp::Exporter;
@@ -132,7 +133,9 @@ impl App {
 
         let node = NodeView::of(&core_config.info(), lake.to_string());
         let mut core = MeshCore::new(core_config, restored, clock.now(), rand::random());
-        verge_service::mesh::leaves::set_up(&mut core, &config.added.mesh, clock.now());
+        if let Some(stored) = leaves::load(&config, &store).map_err(|e| e.to_string())? {
+            leaves::set_up(&mut core, &config.added.mesh, stored, clock.now());
+        }
         let fleet = trust.restore(&mut core, &store, managed, &config)?;
         let store = Arc::new(store);
         let (stop_tasks, tasks_stopped) = watch::channel(false);

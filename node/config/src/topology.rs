@@ -21,6 +21,8 @@ const IDLE_DEAD_AFTER: RangeInclusive<Duration> = Duration::from_secs(30)..=Dura
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Topology {
+    /// Leaves in a new mesh, and full in one that an earlier release has begun.
+    Auto,
     /// Every node to every other.
     Full,
     /// A unit only to its region's regional nodes, the cloud tier and its neighbours.
@@ -30,6 +32,7 @@ pub enum Topology {
 impl fmt::Display for Topology {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Auto => "auto",
             Self::Full => "full",
             Self::Leaves => "leaves",
         })
@@ -40,7 +43,7 @@ impl fmt::Display for Topology {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AddedMesh {
-    /// It is the same at all nodes.
+    /// Regional nodes choose for the mesh. `Full` at a unit keeps only that unit linked to all nodes.
     pub topology: Topology,
     /// Most other units to which a leaf links.
     pub neighbours_max: u8,
@@ -51,7 +54,7 @@ pub struct AddedMesh {
 impl Default for AddedMesh {
     fn default() -> Self {
         let idle_dead_after = Text(Span(Duration::from_secs(45)));
-        Self { topology: Topology::Full, neighbours_max: 8, idle_dead_after }
+        Self { topology: Topology::Auto, neighbours_max: 8, idle_dead_after }
     }
 }
 

@@ -51,10 +51,13 @@ impl Default for Fetcher {
 }
 
 impl Access {
-    /// Makes this node ask its servers for users and their rules. Call it before the first policy is made.
-    pub(crate) fn fetch_through(&self, hub: HubMailbox) {
+    /// Makes this unit ask its servers for users and their rules while it has only copies. Call it before the
+    /// first policy is made.
+    pub(crate) fn fetch_through(&self, hub: HubMailbox, has_only_copies: bool) {
         self.fetcher.hub.get_or_init(|| hub);
-        self.directory.hold_only_copies();
+        if has_only_copies {
+            self.directory.hold_only_copies();
+        }
     }
 
     /// Puts what the mesh has fetched or forgotten into effect.

@@ -1,18 +1,25 @@
-//! Sets a node up as a leaf, or as a server of leaves (`docs/adr/0032-units-are-leaves.md`).
+//! Sets a node up for a mesh that may have leaves (`docs/adr/0032-units-are-leaves.md`).
 
 use verge_access::directory::copies::groups_of;
 use verge_broker_core::shared::NodeShared;
-use verge_config::internal::{Configuration, Topology};
+use verge_config::internal::Configuration;
 use verge_mesh_proto::MeshCore;
-use verge_mesh_proto::internal::StoredCopies;
-use verge_model::Role;
-use verge_storage::{Store, StoreError};
+use verge_mesh_proto::internal::{StoredCopies, StoredTopology};
+use verge_model::{Now, Role};
+use verge_service::mesh::leaves::{self, TopologyError};
+use verge_storage::Store;
 
 use crate::access::Access;
 use crate::mailbox::hub::HubMailbox;
 
-/// How a node in a mesh with leaves comes by users and their rules.
-pub(super) enum Personal {
+pub(super) struct Setup {
+    stored: StoredTopology,
+    personal: Personal,
+}
+
+/// How a node comes by users and their rules.
+enum Personal {
+    /// While it is a leaf.
     Fetched {
         pinned_roles: Vec<String>,
         stored: StoredCopies,
@@ -22,38 +29,43 @@ pub(super) enum Personal {
     Replicated,
 }
 
-/// `None` if the mesh has no leaves. Call it before any session is restored and any policy is made.
-pub(super) fn prepare(
-    config: &Configuration,
-    shared: &NodeShared,
-    (access, hub): (&Access, &HubMailbox),
-    store: &dyn Store,
-) -> Result<Option<Personal>, StoreError> {
-    if !config.mesh.is_on() || config.added.mesh.topology == Topology::Full {
-        return Ok(None);
+impl Setup {
+    /// `None` if the node can have no part in that. Call it before any session is restored and any policy is made.
+    pub(super) fn prepare(
+        config: &Configuration,
+        shared: &NodeShared,
+        (access, hub): (&Access, &HubMailbox),
+        store: &dyn Store,
+    ) -> Result<Option<Self>, TopologyError> {
+        let Some(stored) = leaves::load(config, store)? else { return Ok(None) };
+        let copies = StoredCopies::load(store)?;
+        shared.use_leaves(config.node.role, &stored);
+        shared.pin_retained(config.added.retained.pinned_filters.clone());
+        let personal = match config.node.role {
+            Role::Rsu if config.settings.issuers.contains(&config.node.id) => Personal::Replicated,
+            Role::Rsu => {
+                access.fetch_through(hub.clone(), stored.has_only_copies());
+                let pinned_roles = config.added.auth.pinned_roles.clone();
+                Personal::Fetched { pinned_roles, stored: copies }
+            }
+            Role::Regional | Role::Cloud => Personal::Served(copies),
+        };
+        Ok(Some(Self { stored, personal }))
     }
-    let stored = StoredCopies::load(store)?;
-    shared.use_leaves(config.node.role);
-    shared.pin_retained(config.added.retained.pinned_filters.clone());
-    Ok(Some(match config.node.role {
-        Role::Rsu if config.settings.issuers.contains(&config.node.id) => Personal::Replicated,
-        Role::Rsu => {
-            access.fetch_through(hub.clone());
-            Personal::Fetched { pinned_roles: config.added.auth.pinned_roles.clone(), stored }
-        }
-        Role::Regional | Role::Cloud => Personal::Served(stored),
-    }))
-}
 
-impl Personal {
+    /// Call it right after the core is made.
+    pub(super) fn begin(&self, core: &mut MeshCore, config: &Configuration, now: Now) {
+        leaves::set_up(core, &config.added.mesh, self.stored, now);
+    }
+
     /// Call it when the core has its stored settings.
-    pub(super) fn open(self, core: &mut MeshCore) {
-        match self {
-            Self::Fetched { pinned_roles, stored } => {
+    pub(super) fn open_personal(self, core: &mut MeshCore) {
+        match self.personal {
+            Personal::Fetched { pinned_roles, stored } => {
                 core.fetch_personal_settings(groups_of, pinned_roles, stored);
             }
-            Self::Served(stored) => core.serve_personal_settings(groups_of, &stored),
-            Self::Replicated => {}
+            Personal::Served(stored) => core.serve_personal_settings(groups_of, &stored),
+            Personal::Replicated => {}
         }
     }
 }

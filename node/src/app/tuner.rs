@@ -1,14 +1,15 @@
-//! Gives a reload's log level, limits and topic rules to the node's parts.
+//! Gives a reload's log level, limits, topic rules and topology to the node's parts.
 
 use std::sync::Arc;
 
 use verge_access::password::Authn;
-use verge_broker_core::internal::{OutputLimits, ToShard};
+use verge_broker_core::internal::{OutputLimits, ToHub, ToShard};
 use verge_broker_core::shard::api::ShardIndex;
 use verge_broker_core::shared::NodeShared;
 use verge_config::ConfigError;
 use verge_config::internal::Configuration;
 use verge_service::fleet::Fleet;
+use verge_service::mesh::leaves;
 use verge_service::telemetry::Level;
 
 use super::{extensions, settings};
@@ -31,12 +32,16 @@ impl Parts {
             let rules = changes("topics").then(|| settings::topic_rules(config)).transpose();
             let rules = rules.map_err(|error| ConfigError::Conflict(format!("topics: {error}")))?;
             let has_limits = ["topics", "queue.", "session.", "retained."].into_iter().any(changes);
+            let topology = changes("mesh.topology").then(|| leaves::stance(&config.added.mesh));
             let (parts, config) = (self.clone(), config.clone());
             Ok(Box::new(move || {
                 level.into_iter().for_each(Level::apply);
                 rules.into_iter().for_each(|it| parts.shared.set_topic_rules(it));
                 if has_limits {
                     parts.set_limits(&config);
+                }
+                if let Some(chosen) = topology {
+                    parts.mailboxes.hub.send(ToHub::Topology(chosen));
                 }
                 parts.fleet.reconfigure(&config);
             }))

@@ -45,7 +45,7 @@ pub(super) struct InitArgs {
     #[arg(long, value_name = "NAME", default_value = "default")]
     region: String,
     /// Whether units link to all nodes, or only to regional nodes and neighbours
-    #[arg(long, value_parser = ["full", "leaves"], default_value = "full")]
+    #[arg(long, value_parser = ["auto", "full", "leaves"], default_value = "auto")]
     topology: String,
     /// Client listener of every node; repeatable
     #[arg(long, value_name = "URL", default_value = "tls://0.0.0.0:8883")]

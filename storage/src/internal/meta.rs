@@ -65,8 +65,8 @@ pub const BACKFILL: Rows = Rows { prefix: b"backfill/", is_data: true };
 /// Routes whose backfill from those is under way.
 pub const LATE_ROUTES: Rows = Rows { prefix: b"late-routes/", is_data: false };
 
-/// The node's mesh has leaves.
-pub const HAS_LEAVES: Rows = Rows { prefix: b"has-leaves", is_data: false };
+/// Whether the node is a leaf.
+pub const TOPOLOGY: Rows = Rows { prefix: b"has-leaves", is_data: false };
 /// How far a leaf has lent its messages to neighbours, and which sessions had them there.
 pub const LOANS: Rows = Rows { prefix: b"loans/", is_data: false };
 pub const RECEIPTS: Rows = Rows { prefix: b"loan-receipt/", is_data: false };
@@ -78,7 +78,7 @@ pub const ARRIVALS: Rows = Rows { prefix: b"arrival/", is_data: false };
 pub const SETTING_COPIES: Rows = Rows { prefix: b"setting-copy/", is_data: false };
 
 const ALL: [Rows; 27] = [
-    HAS_LEAVES,
+    TOPOLOGY,
     LOANS,
     RECEIPTS,
     BACKFILL,

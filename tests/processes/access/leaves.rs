@@ -87,3 +87,39 @@ fn security_a_client_whose_rules_a_leaf_lacks_is_not_let_in_without_them() {
     assert!(matches!(connect("car-297"), Err(NoConnection::Refused(ServerUnavailable))));
     assert!(!may_publish(&mut connect("car-298").ok().unwrap(), "secret"));
 }
+
+#[test]
+fn security_a_unit_keeps_its_clients_and_their_rules_as_it_becomes_a_peer_and_a_leaf_again() {
+    let site = Site::new();
+    let toml = |topology| format!("[mesh]\ntopology = '{topology}'\n{PASSWORDS}{RULES}");
+    let start = |name, role, join: &[&Node]| {
+        let mut node = site.default_mesh_node(name, role, join).with(["settings.issuers=r"]);
+        node.args(["--config", &site.configure(name, &toml("auto"))]);
+        node.started()
+    };
+    let mut server = start("r", "regional", &[]);
+    let mut unit = start("a", "rsu", &[&server]);
+    linked(&[&server, &unit]);
+    for name in ["seen", "unseen"] {
+        add_user(&server, name, "car");
+        deny(&server, &format!("users/{name}"), "secret");
+    }
+    let mut seen = log_in(&unit, "seen", "right").unwrap();
+    until("it has its rule", || !may_publish(&mut seen, "secret"));
+    let mut change = |server: &Node, unit: &Node, topology, status| {
+        site.configure("r", &toml(topology));
+        server.hang_up();
+        until("the unit has changed", || {
+            assert_eq!(["open", "secret"].map(|it| may_publish(&mut seen, it)), [true, false]);
+            unit.status("/api/v1/users") == Some(status)
+        });
+    };
+    change(&server, &unit, "full", 200);
+    change(&server, &unit, "leaves", 409);
+    change(&server, &unit, "full", 200);
+
+    server.kill();
+    unit.terminate();
+    unit.start();
+    assert!(!may_publish(&mut log_in(&unit, "unseen", "right").unwrap(), "secret"));
+}

@@ -118,21 +118,6 @@ fn a_subscriber_gets_the_retained_values_that_its_unit_has_no_room_for() {
 }
 
 #[test]
-fn a_node_of_another_topology_is_refused_and_one_that_has_joined_keeps_its_own() {
-    let site = Site::new();
-    let [r, mut a, ..] = region(&site, []);
-    let mut other = site.mesh_node("other", "rsu", &[&r]).started();
-    until("it says why", || other.log().contains("mesh.topology must be the same at all nodes"));
-    other.terminate();
-    other.args(["--set", "mesh.topology=leaves"]);
-    other.start();
-    linked(&[&r, &other]);
-    a.terminate();
-    a.args(["--set", "mesh.topology=full"]);
-    assert!(a.refuses_to_start().contains("has joined a mesh of the topology \"leaves\""));
-}
-
-#[test]
 fn unwanted_qos_0_stays_at_its_unit_until_another_node_subscribes() {
     let site = Site::new();
     let [_r, a, b, _c] = region(&site, []);

@@ -12,6 +12,7 @@ pub(super) fn judge(world: &mut World, family: Family) {
         // `sessions` judges its vehicles, and its worker gets late what they leave.
         return;
     }
+    let is_in_order = family.is_in_order() && !world.breaks_links();
     let oracle = &mut world.oracle;
     let mut swapped = Vec::new();
     for (name, receiver) in &oracle.receivers {
@@ -19,7 +20,7 @@ pub(super) fn judge(world: &mut World, family: Family) {
         for number in &receiver.deliveries {
             let message = &oracle.messages[number.0];
             let both_stay = !receiver.roams && !oracle.receivers[&message.publisher].roams;
-            if !both_stay && !family.is_in_order() {
+            if !both_stay && !is_in_order {
                 continue;
             }
             let line = (&message.publisher, &message.topic, message.qos);

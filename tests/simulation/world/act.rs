@@ -1,7 +1,10 @@
 //! What a plan makes happen.
 
 use bytes::BytesMut;
+use verge_broker_core::internal::ToHub;
 use verge_mesh_proto::LinkKind;
+use verge_mesh_proto::internal::Stance;
+use verge_model::Role;
 use verge_mqtt_proto::QoS;
 
 use super::node::HubIn;
@@ -55,6 +58,8 @@ pub(crate) enum Act {
     Undrain { node: usize },
     /// An operator says to one node of another that it will not come back.
     Forget { node: usize, to: usize },
+    /// An operator sets `mesh.topology` at all regional nodes.
+    Choose { has_leaves: bool },
     /// A vehicle says that it is near a node.
     Drive { client: usize, near: usize },
     /// A station publishes a DENM.
@@ -103,6 +108,7 @@ impl Act {
             | Self::Pause { .. }
             | Self::Drain { .. }
             | Self::Undrain { .. }
+            | Self::Choose { .. }
             | Self::Set { .. }
             | Self::Forget { .. } => None,
         }
@@ -193,6 +199,17 @@ impl World {
                 let is_server = |other: &usize| *other != node && !self.nodes[*other].is_leaf();
                 let to = [to].into_iter().chain(0..self.nodes.len()).find(is_server).unwrap_or(to);
                 self.tell_hub(to, HubIn::Forget(key));
+            }
+            Act::Choose { has_leaves } => {
+                let stance = if has_leaves { Stance::Leaves } else { Stance::Full };
+                self.note(format_args!("the topology is to be {stance:?}"));
+                for node in 0..self.nodes.len() {
+                    self.nodes[node].has_leaves = has_leaves;
+                    if self.nodes[node].role == Role::Regional {
+                        self.nodes[node].stance = stance;
+                        self.tell_hub(node, HubIn::Mail(ToHub::Topology(stance)));
+                    }
+                }
             }
             Act::Drive { client, near } => {
                 self.oracle.roams(&self.clients[client].name);

@@ -50,6 +50,7 @@ impl World {
             | Act::Heal { .. }
             | Act::Drain { .. }
             | Act::Undrain { .. }
+            | Act::Choose { .. }
             | Act::Forget { .. }
             | Act::Set { .. }
             | Act::Say { .. }

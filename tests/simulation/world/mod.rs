@@ -207,7 +207,7 @@ impl World {
         let apart = family.apart();
         let mut rng = StdRng::seed_from_u64(seed);
         let relays = apart.is_some()
-            || topology.has_leaves()
+            || topology != Topology::Full
             || sites.iter().any(|site| site.region != sites[0].region);
         let nodes = sites
             .iter()
@@ -225,6 +225,8 @@ impl World {
                     reads_v2x: site.reads_v2x,
                     relays,
                     topology,
+                    stance: topology.first_stance(site.role),
+                    has_leaves: topology.begins_with_leaves(),
                     join: if index == 0 { vec![] } else { vec![addr(0)] },
                     shards: rng.random_range(1..=2),
                     copying: family.copying(),
@@ -333,6 +335,11 @@ impl World {
         for process in self.nodes.iter().filter_map(|node| node.process.as_ref()) {
             process.store.sync().expect("memory can be written");
         }
+    }
+
+    /// Whether links break although the family has no faults.
+    pub(crate) fn breaks_links(&self) -> bool {
+        self.nodes[0].topology.breaks_links()
     }
 
     /// What a crash is here.

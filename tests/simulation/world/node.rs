@@ -16,6 +16,7 @@ use verge_broker_core::shard::api::{
 };
 use verge_broker_core::shard::{Shard, restore};
 use verge_broker_core::shared::NodeShared;
+use verge_mesh_proto::internal::{Stance, StoredTopology};
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{Lane, LinkKind, MeshConfig, MeshCore, Restored, Service};
 use verge_model::{ClientKey, NodeId, NodeKey, Now, Role};
@@ -78,6 +79,10 @@ pub(crate) struct Node {
     /// Whether it speaks to nodes without a link by way of others.
     pub(crate) relays: bool,
     pub(crate) topology: crate::topology::Topology,
+    /// Its `mesh.topology`.
+    pub(crate) stance: Stance,
+    /// Whether the regional nodes have chosen leaves.
+    pub(crate) has_leaves: bool,
     /// Whom it asks to join.
     pub(crate) join: Vec<SocketAddr>,
     /// How many shards it has.
@@ -231,9 +236,9 @@ impl Node {
         shared.extensions.v2x = verge_broker_core::extension::V2x::new(filters.collect(), 0);
         let shared = shared.with_store(Arc::clone(&store) as Arc<dyn Store>);
         let shared = Arc::new(shared.with_copies(self.copying));
-        if self.topology.has_leaves() {
-            shared.use_leaves(self.role);
-        }
+        let stored =
+            StoredTopology::load(&*store, self.role == Role::Rsu).expect("memory can be read");
+        shared.use_leaves(self.role, &stored);
         if self.queue_bound.is_some() {
             shared.set_queues(QueueSettings { policy: QueuePolicy::Reject, age_max: None });
         }
@@ -271,11 +276,8 @@ impl Node {
             forget_after: None,
         };
         let mut core = MeshCore::new(config, mesh_restored, now, seed);
-
-        if self.topology.has_leaves() {
-            core.use_leaves(now);
-            core.take_neighbours(if self.topology.has_neighbours() { u8::MAX } else { 0 });
-        }
+        core.use_leaves(self.stance, stored, now);
+        core.take_neighbours(if self.topology.has_neighbours() { u8::MAX } else { 0 });
         shared.grants.configure(self.issuer.as_slice(), self.enforces_grants);
         core.obey(Arc::clone(&shared.grants));
         core.open_settings(settings, Arc::new(crate::settings::Issuers));

@@ -59,6 +59,11 @@ pub(super) struct Sources {
 }
 
 impl Sources {
+    /// The next call of [`MeshCore::fetch_routes`] asks all of them again.
+    pub(super) fn begin_again(&mut self) {
+        self.left = None;
+    }
+
     fn asked(&self) -> Option<NodeKey> {
         self.left.as_ref()?.last().copied()
     }

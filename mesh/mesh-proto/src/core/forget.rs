@@ -112,6 +112,7 @@ impl MeshCore {
             false => self.tell_departures(self.fx.routing.leaves.iter().copied().collect()),
         }
         self.refresh_homes();
+        self.review_topology();
         self.fx.push(Output::Forgotten { node, messages });
         true
     }

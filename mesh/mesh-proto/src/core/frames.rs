@@ -44,6 +44,10 @@ impl MeshCore {
                 self.take_neighbours_frame(peer, frame, now);
                 Ok(())
             }
+            Ok(Some(LinkFrame::Topology(frame))) => {
+                self.take_topology_frame(peer, frame, now.mono);
+                Ok(())
+            }
             Ok(Some(LinkFrame::Routed(routed))) => self.take_routed(peer, routed, now),
             Ok(Some(LinkFrame::Leaf(body))) => return self.take_leaf_frame(peer, body),
             Ok(Some(LinkFrame::Personal(body))) => self.take_personal(peer, &body),
@@ -116,6 +120,7 @@ impl MeshCore {
             Frame::Settings(frame) => {
                 self.settings.handle_frame(peer, frame, fx);
                 self.close_revoked(now);
+                self.review_users();
             }
             Frame::Leaving => self.membership.handle_leaving(peer, now.mono, fx),
             Frame::Departures(departures) => {
@@ -128,6 +133,8 @@ impl MeshCore {
                 self.settings.note_summarised(peer);
                 self.membership.handle_service(peer, service, fx);
                 self.refresh_homes();
+                self.review_users();
+                self.review_topology();
             }
             Frame::Suspected(update) => {
                 self.membership.handle_suspected(peer, &update, now.mono, fx);

@@ -4,28 +4,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use verge_model::{Class, Incarnation, Millis, NodeKey, Now, Role};
+use verge_model::{Class, Incarnation, Millis, NodeKey, Now};
 
 use super::MeshCore;
 use super::leaves::Leaves;
+use super::topology::Topology;
 use crate::config::NodeInfo;
 use crate::leaves::ContactEvent;
+use crate::leaves::choice::Stance;
+use crate::leaves::stored::StoredTopology;
 use crate::limits::BEGUN_FRAME;
 use crate::output::Lane;
-use crate::wire::{Beginning, Features, Frame, LinkFrame, RouteHead};
+use crate::wire::{Beginning, Frame, LinkFrame, RouteHead};
 
 impl MeshCore {
-    /// Makes this node a leaf if it is a unit, and otherwise a server of leaves. Call it before the first
-    /// link is up, and at every node of the mesh.
+    /// Lets this node take part in a mesh with leaves. `chosen` is [`Stance::Full`], [`Stance::Leaves`] or
+    /// [`Stance::Open`]. Call it before the first link is up.
     #[doc(hidden)]
-    pub fn use_leaves(&mut self, now: Now) {
-        self.features = self.features.with(Features::LEAVES);
-        self.leaves = Some(Box::new(Leaves::new(self.own.incarnation, now)));
-        if self.own.role == Role::Rsu {
-            self.membership.become_leaf();
-            self.registry.know_few_nodes();
+    pub fn use_leaves(&mut self, chosen: Stance, stored: StoredTopology, now: Now) {
+        let topology = Topology::new(chosen, stored, self.own.incarnation, &mut self.fx.batch);
+        self.leaves = Some(Box::new(Leaves::new(topology, self.own.incarnation, now)));
+        if stored.is_leaf() {
+            self.membership.start_as_leaf();
             self.refresh_homes();
         }
+        if stored.is_leaf() || stored.lacks_routes {
+            self.registry.know_few_nodes();
+        }
+        self.review_topology();
         Vec::from_iter(self.membership.neighbours())
             .into_iter()
             .for_each(|it| self.place_contact(it));
@@ -48,16 +54,16 @@ impl MeshCore {
         self.leaves.as_ref()?.idle_probe_period
     }
 
-    /// Refuses a peer whose handshake has these features if its topology is another.
-    pub(super) fn check_topology(&self, features: Features) -> Result<(), String> {
-        let name = |has_leaves| if has_leaves { "leaves" } else { "full" };
-        match (name(features.has(Features::LEAVES)), name(self.leaves.is_some())) {
-            (theirs, ours) if theirs == ours => Ok(()),
-            (theirs, ours) => Err(format!(
-                "mesh.topology must be the same at all nodes, but is \"{ours}\" at {} and \"{theirs}\" at its peer",
-                self.own.node_id
-            )),
-        }
+    /// The regional nodes of this region, other than this node.
+    #[doc(hidden)]
+    pub fn servers(&self) -> impl Iterator<Item = NodeKey> {
+        self.membership.servers()
+    }
+
+    /// What a node of this region wants.
+    #[doc(hidden)]
+    pub fn routes_of(&self, node: NodeKey) -> impl Iterator<Item = Arc<str>> {
+        self.replicas.filters_of(node)
     }
 
     /// Whether a node is a leaf. It may be this one.

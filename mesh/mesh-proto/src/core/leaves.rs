@@ -7,17 +7,21 @@ use bytes::Bytes;
 use verge_model::{Class, Incarnation, Millis, NodeKey, Now, Role};
 
 use super::MeshCore;
+use super::change::Change;
 use super::neighbours::{NeighbourAsk, Pairs};
+use super::topology::Topology;
 use crate::config::NodeInfo;
 use crate::leaves::{ContactEvent, Contacts, Fences, Hop, LeafRoutes, Report, Watches};
 use crate::limits::ROSTER_LISTINGS_MAX;
 use crate::output::{Lane, LinkKind, Output};
 use crate::regions::region_key;
-use crate::wire::{Features, LinkFrame, Listing, Reach};
+use crate::wire::{LinkFrame, Listing, Reach};
 
 /// What a node keeps in a mesh with leaves.
 #[derive(Debug)]
 pub(super) struct Leaves {
+    pub(super) topology: Topology,
+    pub(super) change: Change,
     pub(super) contacts: Contacts,
     pub(super) watches: Watches,
     pub(super) routes: LeafRoutes,
@@ -41,8 +45,10 @@ pub(super) struct Leaves {
 }
 
 impl Leaves {
-    pub(super) fn new(incarnation: Incarnation, now: Now) -> Self {
+    pub(super) fn new(topology: Topology, incarnation: Incarnation, now: Now) -> Self {
         Self {
+            topology,
+            change: Change::default(),
             contacts: Contacts::default(),
             watches: Watches::default(),
             routes: LeafRoutes::new(incarnation),
@@ -60,7 +66,7 @@ impl Leaves {
         }
     }
 
-    fn link(&self, node: NodeKey) -> Report {
+    pub(super) fn link(&self, node: NodeKey) -> Report {
         self.links.get(&node).copied().unwrap_or(Report::new(Reach::Unlinked, 0, self.started))
     }
 
@@ -101,12 +107,6 @@ impl MeshCore {
         self.leaves.is_some() && self.own.role == Role::Regional
     }
 
-    /// Whether a peer whose handshake has these features is a leaf.
-    pub(super) fn greets_as_leaf(&self, info: &NodeInfo) -> bool {
-        let features = self.peer_features.get(&info.key()).copied().unwrap_or_default();
-        self.leaves.is_some() && info.role == Role::Rsu && features.has(Features::LEAVES)
-    }
-
     /// A fast link is established: the peer gets its roster.
     pub(super) fn leaf_link_up(&mut self, peer: NodeKey) {
         let is_leaf = self.membership.is_leaf(peer);
@@ -120,11 +120,11 @@ impl MeshCore {
         }
         if self.serves_leaves() {
             let all = self.membership.infos().map(NodeInfo::key);
-            let listed = all.filter(|node| self.is_listed_to(*node, peer));
-            let listings = Vec::from_iter(listed.map(|node| self.own_listing(node)));
-            for part in listings.chunks(ROSTER_LISTINGS_MAX) {
-                self.send_roster(peer, part.to_vec());
-            }
+            self.list(peer, all.filter(|node| self.is_listed_to(*node, peer)).collect());
+        } else if self.mode().invites() && !self.is_own_server(peer) {
+            // It may have joined here, and SWIM does not tell it of the servers.
+            let servers = self.membership.infos().filter(|info| info.role == Role::Regional);
+            self.list(peer, servers.map(NodeInfo::key).collect());
         }
         self.note_link_state(peer, Reach::Linked);
         self.neighbours_link_up(peer);
@@ -158,8 +158,16 @@ impl MeshCore {
         }
         self.choose_uplink();
         self.review_reach(peer);
-        let behind = self.leaves.iter().filter(|_| is_server).flat_map(|it| it.contacts.nodes());
+        let is_regional = self.membership.info(peer).is_some_and(|it| it.role == Role::Regional);
+        let behind = self.leaves.iter().filter(|_| is_regional).flat_map(|it| it.contacts.nodes());
         Vec::from_iter(behind).into_iter().for_each(|node| self.review_reach(node));
+    }
+
+    /// Reports this node's links to these nodes.
+    pub(super) fn list(&mut self, to: NodeKey, nodes: Vec<NodeKey>) {
+        for part in nodes.chunks(ROSTER_LISTINGS_MAX) {
+            self.send_roster(to, part.iter().map(|node| self.own_listing(*node)).collect());
+        }
     }
 
     /// Reports this server's link to a node to all peers that it concerns.
@@ -173,8 +181,11 @@ impl MeshCore {
     /// Takes what a server says of other nodes.
     pub(super) fn take_roster(&mut self, server: NodeKey, listings: Vec<Listing>, now: Now) {
         let is_server = self.greeted.get(&server).is_some_and(|info| info.role == Role::Regional);
-        if self.leaves.is_none() || !is_server || !self.accepts_relay(server) {
+        if self.leaves.is_none() {
             return;
+        }
+        if !is_server || !self.accepts_relay(server) {
+            return self.take_first_servers(listings, now.mono);
         }
         for listing in listings.into_iter().take(ROSTER_LISTINGS_MAX) {
             let Listing { node, reach, silent_ms, .. } = listing;
@@ -188,11 +199,18 @@ impl MeshCore {
                 self.drop_strangers(now.mono);
             }
             let neighbours_max = listing.neighbours_max.filter(|_| self.serves_leaves());
-            let is_server = listing.info.as_ref().is_some_and(|info| info.role != Role::Rsu);
-            let is_guest = self.is_own_leaf() && !is_server && !self.membership.is_listed(node);
-            match is_guest {
-                true => self.take_guest(listing, now.mono),
-                false => self.membership.take_listed(&listing, now.mono, &mut self.fx),
+            let is_member = |info: &NodeInfo| {
+                info.role != Role::Rsu || !listing.is_leaf && info.region == self.own.region
+            };
+            let is_guest = self.is_own_leaf()
+                && !listing.info.as_ref().is_some_and(is_member)
+                && !self.membership.is_listed(node);
+            if is_guest {
+                self.take_guest(listing, now.mono);
+            } else {
+                self.leaves.iter_mut().for_each(|leaves| leaves.contacts.adopt(node));
+                self.membership.take_listed(&listing, now.mono, &mut self.fx);
+                self.follow_changed_members(now.mono);
             }
             if let Some(count) = neighbours_max {
                 // Its own word on a link is the later one.
@@ -209,11 +227,33 @@ impl MeshCore {
             }
         }
         self.refresh_homes();
+        self.review_topology();
+    }
+
+    /// Takes any peer's word on the regional nodes, as long as this node knows none.
+    fn take_first_servers(&mut self, listings: Vec<Listing>, now: Millis) {
+        let is_regional = |info: &NodeInfo| info.role == Role::Regional;
+        if self.membership.infos().any(is_regional) {
+            return;
+        }
+        for listing in listings.into_iter().take(ROSTER_LISTINGS_MAX) {
+            let is_new = |info: &NodeInfo| {
+                info.key() == listing.node && self.membership.check_name(&info.node_id).is_ok()
+            };
+            if listing.info.as_ref().is_some_and(|info| is_regional(info) && is_new(info)) {
+                let listing =
+                    Listing { is_leaf: false, version: 0, reach: Reach::Unlinked, ..listing };
+                self.membership.take_listed(&listing, now, &mut self.fx);
+                self.place_contact(listing.node);
+            }
+        }
+        self.refresh_homes();
     }
 
     pub(super) fn take_leaf_frame(&mut self, peer: NodeKey, body: Bytes) {
-        let is_pair = self.is_own_leaf() != self.is_leaf(peer)
-            && self.greeted.get(&peer).is_some_and(|info| self.shares_sessions_with(info));
+        let is_near = self.greeted.get(&peer).is_some_and(|info| self.shares_sessions_with(info));
+        let is_pair = self.is_own_leaf() && self.is_own_server(peer)
+            || self.serves_leaves() && self.is_leaf(peer) && is_near;
         match self.leaves.as_mut().filter(|_| is_pair) {
             Some(leaves) => leaves.received = Some((peer, body)),
             None => self.counters.frames_stray += 1,
@@ -251,7 +291,7 @@ impl MeshCore {
 
     /// Tells a leaf of a node, unless it was told lately.
     pub(super) fn introduce(&mut self, leaf: NodeKey, node: NodeKey) {
-        let is_due = node != leaf && node != self.own.key() && !self.is_own_leaf();
+        let is_due = node != leaf && node != self.own.key() && self.serves_leaves();
         let Some(leaves) = self.leaves.as_mut().filter(|_| is_due) else { return };
         if leaves.watches.renew(leaf, node, leaves.now.mono) {
             self.send_roster(leaf, vec![self.reach_listing(node)]);
@@ -269,7 +309,7 @@ impl MeshCore {
         self.membership.info(node).or_else(|| self.leaves.as_ref()?.contacts.guest(node))
     }
 
-    fn take_guest(&mut self, listing: Listing, now: Millis) {
+    pub(super) fn take_guest(&mut self, listing: Listing, now: Millis) {
         if listing.has_departed {
             self.flushes.forget(listing.node);
             self.fx.push(Output::Forgotten { node: listing.node, messages: 0 });
@@ -289,13 +329,16 @@ impl MeshCore {
         }
     }
 
-    /// Whether a server reports its link to `node` to `peer`: servers to its leaves, and its leaves to servers.
+    /// Whether a server reports its link to `node` to `peer`: to its leaves the nodes that they link to, and
+    /// its leaves to all other nodes.
     fn is_listed_to(&self, node: NodeKey, peer: NodeKey) -> bool {
         let (Some(of), Some(to)) = (self.membership.info(node), self.membership.info(peer)) else {
             return false;
         };
         match self.membership.is_leaf(peer) {
-            true => of.role != Role::Rsu,
+            true => {
+                of.role != Role::Rsu || !self.membership.is_leaf(node) && of.region == to.region
+            }
             false => {
                 to.serves_clients() && self.membership.is_leaf(node) && of.region == self.own.region
             }
@@ -313,6 +356,7 @@ impl MeshCore {
             node,
             info: self.membership.info(node).cloned(),
             is_leaf: self.membership.is_leaf(node),
+            version: self.membership.version_of(node),
             neighbours_max: self.membership.neighbours_max(node),
             has_departed: self.membership.has_departed(node),
             reach: report.reach,
@@ -328,8 +372,9 @@ impl MeshCore {
     fn choose_uplink(&mut self) {
         let Some(leaves) = self.leaves.as_ref().filter(|_| self.is_own_leaf()) else { return };
         let (before, own, now) = (self.fx.routing.uplink, self.own.key(), leaves.now.mono);
-        let servers = self.membership.candidates().into_iter().map(|candidate| candidate.node);
-        let uplink = servers
+        let uplink = self
+            .membership
+            .servers()
             .filter(|server| leaves.link(*server).reach != Reach::Unlinked)
             .max_by_key(|server| {
                 let spread = (server.0 ^ own.0).wrapping_mul(0x9e37_79b9_7f4a_7c15);

@@ -8,6 +8,7 @@ use verge_model::{Class, Mutation, NodeId, NodeKey, Now, Role};
 use super::MeshCore;
 use super::settings::REVOKED;
 use super::starts::Verdict;
+use super::topology::LinkRefusal;
 use crate::effects::LinkState;
 use crate::membership::TWINS;
 use crate::output::{Lane, LinkKind, Output};
@@ -38,8 +39,12 @@ impl MeshCore {
             self.refuse(peer.clone(), kind, reason);
             return;
         }
+        if self.is_sealed() {
+            return self.refuse(peer.clone(), kind, LinkRefusal::Changing.to_string());
+        }
         self.end_link(key, kind, now);
         self.fx.set_link(key, kind, LinkState::Greeting);
+        self.note_greeting(key, kind);
         let mut frame = self.hello_for(key);
         if self.version_max > WIRE_VERSION_MIN {
             frame = self.starts.after(frame, key);
@@ -59,7 +64,8 @@ impl MeshCore {
             known_incarnation: self.membership.known_incarnation(peer),
         };
         let frame = Frame::Hello(hello).encode();
-        if self.version_max > WIRE_VERSION_MIN { self.features.after(&frame) } else { frame }
+        let features = self.features.with_mode(self.mode());
+        if self.version_max > WIRE_VERSION_MIN { features.after(&frame) } else { frame }
     }
 
     /// A dial of `addr` reached `peer` and made no new link: the peer is linked already, or another
@@ -119,11 +125,12 @@ impl MeshCore {
         if is_copy {
             self.close_other_links(key, kind, now);
         }
+        let (ours, theirs) = (self.take_greeting(key, kind), features.mode());
         let accepted = hello
             .validate(&self.own, self.version_max)
             .and_then(|()| if self.settings.is_revoked(key) { Err(REVOKED.into()) } else { Ok(()) })
             .and_then(|()| if is_copy { Err(COPIED.into()) } else { Ok(()) })
-            .and_then(|()| self.check_topology(features))
+            .and_then(|()| self.check_modes(ours, theirs).map_err(|it| it.to_string()))
             .and_then(|()| self.membership.check(peer, &hello.info))
             .and_then(|()| self.grants().admit(&hello.info).map_err(|it| it.to_string()))
             .and_then(|()| self.check_life(key, kind, &hello.info, now));
@@ -138,8 +145,11 @@ impl MeshCore {
             return;
         }
         self.note_features(&hello.info, features);
-        self.establish(key, kind, hello, now);
-        self.membership.close_join_links(&mut self.fx);
+        self.take_first_shape(theirs, now);
+        let is_leaf =
+            self.leaves.is_some() && hello.info.role == Role::Rsu && theirs.is_leaf_to(ours);
+        self.establish(key, kind, hello, is_leaf, now);
+        self.review_spare_links(key, now);
         self.settle();
     }
 
@@ -189,11 +199,10 @@ impl MeshCore {
         Ok(())
     }
 
-    fn establish(&mut self, peer: NodeKey, kind: LinkKind, hello: Hello, now: Now) {
+    fn establish(&mut self, peer: NodeKey, kind: LinkKind, hello: Hello, is_leaf: bool, now: Now) {
         self.note_time(now);
         let agreed = hello.agreed(self.version_max);
         let Hello { info, routes, received, known_incarnation, .. } = hello;
-        let is_leaf = self.greets_as_leaf(&info);
         if info.region != self.own.region {
             let is_home = agreed >= WIRE_ABROAD && info.role == Role::Regional;
             let region = region_key(&info.region);
@@ -219,6 +228,7 @@ impl MeshCore {
         }
         self.review_disk(peer, kind, has_new_disk, now.mono);
         self.membership.greeted(&info, is_leaf, now.mono, &mut self.fx);
+        self.follow_changed_members(now.mono);
         let mut behind = self.membership.hear_of_self(known_incarnation, now.mono);
         self.receivers.peer_up(peer, info.log_id, &mut self.fx);
         if let Some(addr) = self.twins.remove(&peer) {
@@ -233,6 +243,7 @@ impl MeshCore {
         self.greeted.insert(peer, info);
         if kind == LinkKind::Fast {
             self.leaf_link_up(peer);
+            self.topology_link_up(peer, now.mono);
             self.fx.send(peer, Lane::Control, &Frame::Service(self.service));
             let departures = self.membership.departures_for(peer);
             if !departures.is_empty() {
@@ -309,9 +320,11 @@ impl MeshCore {
                 self.registry.peer_down(peer, &mut self.fx);
                 self.note_time(now);
                 self.leaf_link_down(peer);
+                self.topology_link_down(peer);
             }
         }
         if before != LinkState::Down {
+            self.take_greeting(peer, kind);
             self.membership.link_down(peer, now.mono, &self.fx);
         }
         let linked = |kind| self.fx.link(peer, kind) != LinkState::Down;

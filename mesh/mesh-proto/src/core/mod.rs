@@ -16,6 +16,7 @@
 //! Call `add_routes` with the subscriptions of restored sessions before the first `handle_link_up`.
 //! Otherwise peers briefly drop those routes.
 
+pub(crate) mod change;
 pub(crate) mod channels;
 mod clocks;
 mod commands;
@@ -36,6 +37,7 @@ mod routed;
 mod settings;
 pub(crate) mod starts;
 mod sweep;
+pub(crate) mod topology;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,7 +95,7 @@ pub struct MeshCore {
     wall_clocks: WallClocks,
     settings: Settings,
     new_disks: new_disk::NewDisks,
-    /// Only in a mesh with leaves.
+    /// Only in a node that can take part in a mesh with leaves.
     leaves: Option<Box<leaves::Leaves>>,
     sources: first_routes::Sources,
     starts: starts::Starts,
@@ -298,6 +300,7 @@ impl MeshCore {
         self.review_own_wills(now.mono);
         self.seek_ways(now);
         self.choose_pairs(now.mono);
+        self.topology_timeout(now);
         self.watch_wills(now.mono);
         if self.repair_due <= now.mono {
             self.repair_due = now.mono + REPAIR_PERIOD;
@@ -323,6 +326,7 @@ impl MeshCore {
             self.regions.poll_timeout(),
             self.settings.poll_timeout(),
             self.leaves.as_ref().and_then(|leaves| leaves.pairs.poll_timeout()),
+            self.leaves.as_ref().and_then(|leaves| leaves.topology.poll_timeout()),
         ];
         others.into_iter().flatten().fold(own, Millis::min)
     }
@@ -365,6 +369,7 @@ impl MeshCore {
         if let Some(leaves) = &mut self.leaves {
             leaves.routes.push(&mut self.fx);
             self.answer_leaves();
+            self.answer_drains();
         }
         self.senders.push(self.membership.others(), &mut self.fx);
         self.receivers.push_due(&mut self.fx);

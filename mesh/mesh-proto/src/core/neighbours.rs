@@ -142,13 +142,14 @@ impl MeshCore {
         }
     }
 
-    /// Forgets the leaves that are members of this one, and neither neighbours nor linked.
+    /// Forgets the units among this leaf's members that it neither needs nor has a link to.
     pub(super) fn drop_strangers(&mut self, now: Millis) {
         for node in self.membership.strangers() {
             if LinkKind::ALL.into_iter().any(|kind| self.fx.established(node, kind)) {
                 continue;
             }
-            // Its log holds only copies of what the servers get too.
+            let listing = self.reach_listing(node);
+            // Its log holds only loans, which the servers get too.
             self.membership.remove_stranger(node, now, &mut self.fx);
             self.own_routes.forget(node);
             self.replicas.forget(node, &mut self.fx);
@@ -156,11 +157,20 @@ impl MeshCore {
             self.receivers.forget(node, &mut self.fx);
             self.starts.forget(node, &mut self.fx.batch);
             self.peer_features.remove(&node);
-            self.drop_contact(node);
+            self.sweeps.forget(node);
+            let Some(leaves) = &mut self.leaves else { return };
+            // A server that has reported on it lately does not introduce it again.
+            if leaves.contacts.best(node).is_some() {
+                self.take_guest(listing, now);
+                self.review_reach(node);
+            } else {
+                leaves.contacts.drop_member(node);
+                self.drop_contact(node);
+            }
         }
     }
 
-    fn is_own_server(&self, peer: NodeKey) -> bool {
+    pub(super) fn is_own_server(&self, peer: NodeKey) -> bool {
         let info = self.greeted.get(&peer);
         info.is_some_and(|info| info.role == Role::Regional && info.region == self.own.region)
     }
@@ -197,13 +207,14 @@ impl MeshCore {
             let (node, was_neighbour) = (listing.node, self.membership.is_neighbour(listing.node));
             self.membership.take_listed(listing, now.mono, &mut self.fx);
             self.membership.set_neighbour(node, true, now.mono, &mut self.fx);
-            if !was_neighbour && self.fx.established(node, LinkKind::Fast) {
+            let is_new = !was_neighbour && self.membership.is_neighbour(node);
+            if is_new && self.fx.established(node, LinkKind::Fast) {
                 self.own_routes.peer_up(node, None);
                 self.fx.routing.neighbours.insert(node);
             }
         }
         self.take_roster(server, listings, now);
-        self.membership.close_join_links(&mut self.fx);
+        self.close_spare_links(now);
         self.drop_strangers(now.mono);
     }
 

@@ -6,10 +6,10 @@ use verge_model::internal::personal::{CopyEvent, GroupsOf};
 use verge_model::{NodeKey, Now, Role};
 
 use super::MeshCore;
+use crate::config::NodeInfo;
 use crate::output::{LinkKind, Output};
 use crate::settings::personal::StoredCopies;
 use crate::settings::{Authority, Setting};
-use crate::wire::Features;
 
 /// Why a revoked node's links are closed.
 pub(super) const REVOKED: &str = "the node is revoked";
@@ -62,7 +62,7 @@ impl MeshCore {
 
 /// [Personal settings](crate::settings::personal).
 impl MeshCore {
-    /// Makes this leaf get them on demand. Call it right after [`Self::open_settings`].
+    /// Makes this unit get them on demand while it is a leaf. Call it right after [`Self::open_settings`].
     #[doc(hidden)]
     pub fn fetch_personal_settings(
         &mut self,
@@ -70,8 +70,16 @@ impl MeshCore {
         pinned_roles: Vec<String>,
         stored: StoredCopies,
     ) {
-        self.features = self.features.with(Features::ON_DEMAND);
-        self.settings.fetch_personal(of, pinned_roles, stored);
+        let Some(topology) = self.leaves.as_ref().map(|leaves| leaves.topology.stored) else {
+            return;
+        };
+        self.settings.plan_fetching(of, pinned_roles.clone());
+        if topology.has_only_copies() {
+            self.settings.fetch_personal(of, pinned_roles, stored);
+        }
+        if topology.lacks_users {
+            self.settings.retire_copies();
+        }
     }
 
     /// Makes this server answer such leaves. Call it right after [`Self::open_settings`].
@@ -80,10 +88,25 @@ impl MeshCore {
         self.settings.serve_personal(of, stored);
     }
 
-    /// This node has had all settings.
+    /// This node has had all settings, as far as it takes them.
     #[doc(hidden)]
     pub fn note_settings_whole(&mut self) {
         self.settings.watchers.iter_mut().for_each(|watchers| watchers.open(&mut self.fx));
+    }
+
+    /// A former leaf has all users once it has had the settings of a regional node, or of any peer if there is none.
+    pub(super) fn review_users(&mut self) {
+        if !self.leaves.as_ref().is_some_and(|leaves| leaves.topology.stored.lacks_users) {
+            return;
+        }
+        let has_regional = self.membership.infos().any(|info| info.role == Role::Regional);
+        let is_source = |info: &&NodeInfo| {
+            info.role == Role::Regional || !has_regional && !self.is_leaf(info.key())
+        };
+        if self.greeted.values().filter(is_source).any(|it| self.settings.has_matched(it.key())) {
+            self.settings.end_retired(&mut self.fx);
+            self.update_stored(|stored| stored.lacks_users = false);
+        }
     }
 
     /// Asks this leaf's servers for keys that a client needs.
@@ -96,11 +119,12 @@ impl MeshCore {
     /// The next change in what this leaf knows.
     #[doc(hidden)]
     pub fn poll_copy(&mut self) -> Option<CopyEvent> {
-        self.settings.copies.as_mut()?.events.pop_front()
+        self.settings.poll_copy()
     }
 
     pub(super) fn settings_link_up(&mut self, peer: NodeKey) {
-        if self.peer_features.get(&peer).is_some_and(|it| it.has(Features::ON_DEMAND)) {
+        let can_fetch = self.peer_features.get(&peer).is_some_and(|it| it.mode().is_on_demand());
+        if can_fetch && self.is_leaf(peer) {
             self.settings.begin_on_demand(peer, &mut self.fx);
         }
         self.settings.peer_up(peer, &mut self.fx);

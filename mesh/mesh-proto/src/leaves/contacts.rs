@@ -22,6 +22,8 @@ pub enum ContactEvent {
     Unreached(NodeKey, Duration),
     /// Nothing is known of it any more.
     Dropped(NodeKey),
+    /// This member has become a leaf, or has ceased to be one.
+    Changed(NodeKey),
 }
 
 /// How well a node is reached, and since when not well.
@@ -179,6 +181,22 @@ impl Contacts {
         }
     }
 
+    /// A member is none any more, without having been decommissioned.
+    pub(crate) fn drop_member(&mut self, node: NodeKey) {
+        self.contacts.remove(&node);
+        self.events.push_back(ContactEvent::Dropped(node));
+    }
+
+    /// A member has become a leaf, or has ceased to be one.
+    pub(crate) fn note_changed(&mut self, node: NodeKey) {
+        self.events.push_back(ContactEvent::Changed(node));
+    }
+
+    /// Servers report on a node no more.
+    pub(crate) fn clear_reports(&mut self, node: NodeKey) {
+        self.contacts.get_mut(&node).into_iter().for_each(|contact| contact.reports.clear());
+    }
+
     pub(crate) fn poll_event(&mut self) -> Option<ContactEvent> {
         self.events.pop_front()
     }
@@ -230,6 +248,7 @@ mod tests {
             node: NodeKey(node),
             info: None,
             is_leaf: true,
+            version: 0,
             neighbours_max: None,
             has_departed: false,
             reach: Reach::Linked,

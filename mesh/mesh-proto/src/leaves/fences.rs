@@ -48,6 +48,12 @@ impl Fences {
         self.sweeps.extract_if(.., |sweep| sweep.round <= self.passed).collect()
     }
 
+    /// Ends all rounds: the node is a leaf no more, and its servers have routed all its messages.
+    pub(crate) fn pass_all(&mut self) -> Vec<FencedSweep> {
+        self.begun = self.asked;
+        self.pass()
+    }
+
     pub(crate) fn passed(&self) -> u64 {
         self.passed
     }

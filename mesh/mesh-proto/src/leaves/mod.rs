@@ -19,12 +19,17 @@
 //! | [`LeafRoutes`] | server | the routes that each leaf is told |
 //!
 //! `core/leaves.rs`, `core/neighbours.rs` and `core/routed.rs` connect them to the rest of the core.
+//!
+//! Each unit is a leaf or not by itself, as its servers [choose](choice). A unit that is none keeps a link to
+//! every leaf of its region, and is asked by their flushes.
 
+pub(crate) mod choice;
 mod contacts;
 mod fences;
 pub(crate) mod pairs;
 mod routes;
 mod routing;
+pub(crate) mod stored;
 mod watches;
 
 pub use self::contacts::ContactEvent;

@@ -70,6 +70,9 @@ impl Inquiries {
 impl Membership {
     /// A packet of SWIM's has come.
     pub(crate) fn handle_datagram(&mut self, bytes: &[u8], now: Millis, fx: &mut Effects) {
+        if self.roster.is_leaf {
+            return;
+        }
         let believed = Packet::decode(bytes).and_then(|packet| {
             let from = packet.sender();
             self.inquiries.end(from);

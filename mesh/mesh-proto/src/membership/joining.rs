@@ -25,7 +25,10 @@ impl Membership {
     pub(crate) fn has_met_all(&self) -> bool {
         let mut up =
             self.members.values().filter(|member| member.up && self.is_peer(member)).peekable();
-        up.peek().is_some() && up.all(|member| member.service.is_some())
+        // A leaf knows too few members to speak for the others.
+        let mut others = self.members.values().filter(|member| !member.is_leaf);
+        let has_source = others.clone().next().is_none() || others.any(|member| member.up);
+        has_source && up.peek().is_some() && up.all(|member| member.service.is_some())
     }
 
     pub(crate) fn review_joining(&mut self, now: Millis) {

@@ -36,7 +36,7 @@ impl Membership {
         let is_crowded = self.members.len() > DIALLERS_AT_ONCE && member.is_one_of_many();
         let courtesy = if is_crowded { DIAL_COURTESY_AMONG_MANY } else { DIAL_COURTESY };
         let mut due = if first { now } else { now + courtesy };
-        if !fx.is_direct(node, LinkKind::Fast) && member.is_one_of_many() {
+        if !fx.is_direct(node, LinkKind::Fast) && member.is_one_of_many() && !self.roster.is_leaf {
             due = due + self.dialer.some_time(self.restraint(now, fx));
         }
         for kind in LinkKind::ALL {
@@ -182,7 +182,7 @@ impl Member {
     }
 
     /// Whether it is a roadside unit, or may be.
-    fn is_one_of_many(&self) -> bool {
+    pub(super) fn is_one_of_many(&self) -> bool {
         self.info.as_ref().is_none_or(|info| info.role == Role::Rsu)
     }
 }

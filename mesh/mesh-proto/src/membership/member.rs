@@ -12,6 +12,7 @@ use super::neighbours::Vicinity;
 use super::state::Standing;
 use crate::config::NodeInfo;
 use crate::effects::Effects;
+use crate::leaves::choice::Stance;
 use crate::wire::Service;
 
 #[derive(Debug)]
@@ -32,6 +33,9 @@ pub(super) struct Member {
     /// be forgotten as soon as its links have ended.
     pub(super) turn: u32,
     pub(super) is_leaf: bool,
+    /// The version of that.
+    pub(super) version: u64,
+    pub(super) stance: Stance,
     pub(super) vicinity: Vicinity,
     /// It is listed in rosters, has said that it leaves, and has not greeted since.
     pub(super) has_left: bool,
@@ -58,6 +62,8 @@ impl Member {
             service: None,
             turn: 0,
             is_leaf: false,
+            version: 0,
+            stance: Stance::Unknown,
             vicinity: Vicinity::default(),
             has_left: false,
         }
@@ -69,12 +75,9 @@ impl Member {
         let mut body = postcard::to_stdvec(&stored).expect(PLAIN);
         let turn = self.turn - self.turn % 2;
         // Behind what earlier versions read.
-        if turn > 0 || self.is_leaf {
-            body = postcard::to_extend(&turn, body).expect(PLAIN);
-        }
-        if self.is_leaf {
-            body = postcard::to_extend(&(self.is_leaf, self.vicinity), body).expect(PLAIN);
-        }
+        body = postcard::to_extend(&turn, body).expect(PLAIN);
+        body = postcard::to_extend(&(self.is_leaf, self.vicinity), body).expect(PLAIN);
+        body = postcard::to_extend(&(self.version, self.stance), body).expect(PLAIN);
         let record = MemberRecord { node_id: self.node_id.clone(), body: Bytes::from(body) };
         fx.batch.put_member(&record);
     }

@@ -31,6 +31,7 @@ mod roster;
 mod service;
 mod state;
 mod swim;
+mod topology;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -164,9 +165,11 @@ impl Membership {
             let StoredMember { addr, info } = stored;
             if node_id != this.own.node_id {
                 let (turn, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
-                let (is_leaf, vicinity) = postcard::from_bytes(rest).unwrap_or_default();
+                let ((is_leaf, vicinity), rest) =
+                    postcard::take_from_bytes(rest).unwrap_or_default();
+                let (version, stance) = postcard::from_bytes(rest).unwrap_or_default();
                 let member = Member::new(node_id.clone(), addr, info);
-                let member = Member { turn, is_leaf, vicinity, ..member };
+                let member = Member { turn, is_leaf, version, stance, vicinity, ..member };
                 this.members.insert(node_id.key(), member);
                 this.want_links(node_id.key(), now, &unlinked);
             }
@@ -242,15 +245,19 @@ impl Membership {
     ) {
         let key = info.key();
         self.inquiries.end(key);
+        self.set_leaf(key, is_leaf, now, fx);
         let departed = &mut self.departed;
         let member = self.members.entry(key).or_insert_with(|| {
             let turn = departed.returns(key);
-            Member { turn, ..Member::new(info.node_id.clone(), info.mesh_addr, None) }
+            Member { turn, is_leaf, ..Member::new(info.node_id.clone(), info.mesh_addr, None) }
         });
         let addr = member.addr_after(info);
-        let changed =
-            member.info.as_ref() != Some(info) || member.addr != addr || member.is_leaf != is_leaf;
-        (member.is_leaf, member.has_left) = (is_leaf, false);
+        let changed = member.info.as_ref() != Some(info) || member.addr != addr;
+        member.has_left = false;
+        let is_peers_link = !self.roster.is_leaf && fx.is_direct(key, LinkKind::Fast);
+        if is_peers_link && self.roster.reached.len() < MEMBERS_MAX {
+            self.roster.reached.insert(key);
+        }
         let is_first_link = member.vicinity.note_link();
         if member.info.as_ref().is_some_and(|before| before.incarnation != info.incarnation) {
             // A node that was emptied serves again when it has started again.
@@ -347,7 +354,8 @@ impl Membership {
         now: Millis,
         fx: &mut Effects,
     ) {
-        let Some(member) = self.members.get(&peer).filter(|_| !self.left) else { return };
+        let takes_part = !self.left && !self.roster.is_leaf;
+        let Some(member) = self.members.get(&peer).filter(|_| takes_part) else { return };
         let to = Identity::unknown(member.node_id.clone(), member.addr);
         self.swim.refute(update, now);
         self.swim.announce(to, now);
@@ -447,6 +455,10 @@ impl Membership {
     fn pump(&mut self, now: Millis, fx: &mut Effects) {
         while let Some(event) = self.swim.poll_event() {
             match event {
+                SwimEvent::Up(identity)
+                | SwimEvent::Down(identity)
+                | SwimEvent::Renamed(identity)
+                    if self.is_listed(identity.node_id.key()) => {}
                 SwimEvent::Up(identity) => self.on_up(identity, now, fx),
                 SwimEvent::Down(identity) => self.on_down(&identity.node_id, now, fx),
                 SwimEvent::Renamed(identity) => self.on_renamed(identity, now, fx),
@@ -580,7 +592,7 @@ impl Membership {
             self.on_down(name, now, fx);
         }
         for (key, identity) in alive {
-            if !up.contains_key(&key) {
+            if !up.contains_key(&key) && !self.is_listed(key) {
                 self.on_up(identity, now, fx);
             }
         }

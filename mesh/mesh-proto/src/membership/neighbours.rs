@@ -45,6 +45,10 @@ impl Vicinity {
         self.tie == Some(Tie::Untried)
     }
 
+    pub(super) fn untie(&mut self) {
+        self.tie = None;
+    }
+
     /// Returns whether this is a neighbour's first link.
     pub(super) fn note_link(&mut self) -> bool {
         let is_first = self.is_untried();
@@ -84,7 +88,8 @@ impl Membership {
         let changes =
             |member: &&mut Member| member.is_leaf && member.vicinity.is_neighbour() != is_so;
         let Some(member) = self.members.get_mut(&node).filter(changes) else { return };
-        let is_linked = fx.established(node, crate::output::LinkKind::Fast);
+        let is_linked = fx.established(node, crate::output::LinkKind::Fast)
+            || self.roster.reached.contains(&node);
         member.vicinity.tie = is_so.then_some(if is_linked { Tie::Proven } else { Tie::Untried });
         member.persist(fx);
         self.drop_targets(node);
@@ -100,10 +105,10 @@ impl Membership {
         }
     }
 
-    /// The leaves among this leaf's members that are no neighbours.
+    /// The units among this leaf's members to which it keeps no link.
     pub(crate) fn strangers(&self) -> Vec<NodeKey> {
-        let all = self.members.iter().filter(|(_, member)| self.roster.is_leaf && member.is_leaf);
-        all.filter(|(_, member)| !member.vicinity.is_neighbour()).map(|(node, _)| *node).collect()
+        let units = self.members.iter().filter(|(_, member)| member.is_one_of_many());
+        units.map(|(node, _)| *node).filter(|node| self.is_spare(*node)).collect()
     }
 
     /// Takes one of those out of the members. It is not decommissioned.

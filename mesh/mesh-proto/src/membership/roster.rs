@@ -10,7 +10,7 @@ use super::{Member, Membership};
 use crate::config::NodeInfo;
 use crate::effects::Effects;
 use crate::limits::{MEMBERS_MAX, ROSTER_GRACE};
-use crate::output::{LinkKind, Output};
+use crate::output::LinkKind;
 use crate::wire::{Listing, Reach};
 
 #[derive(Debug, Default)]
@@ -18,9 +18,13 @@ pub(super) struct Roster {
     /// Whether this node is a leaf.
     pub(super) is_leaf: bool,
     /// When members go down to which nobody has a link.
-    lapses: BTreeMap<NodeKey, Millis>,
+    pub(super) lapses: BTreeMap<NodeKey, Millis>,
     /// The earliest of these times, or one that has been withdrawn.
     due: Option<Millis>,
+    /// The units to which this one has had a link of its own as a peer. As neighbours they are not untried.
+    pub(super) reached: BTreeSet<NodeKey>,
+    /// Members that have become leaves or peers since the core last asked.
+    pub(super) changed: Vec<NodeKey>,
 }
 
 impl Roster {
@@ -34,10 +38,6 @@ impl Roster {
 }
 
 impl Membership {
-    pub(crate) fn become_leaf(&mut self) {
-        self.roster.is_leaf = true;
-    }
-
     /// Whether a node is a leaf. It may be this one.
     pub(crate) fn is_leaf(&self, node: NodeKey) -> bool {
         match self.members.get(&node) {
@@ -58,9 +58,8 @@ impl Membership {
 
     pub(super) fn is_peer(&self, member: &Member) -> bool {
         let serves = |server: &NodeInfo, leaf: &NodeInfo| match server.role {
-            Role::Regional => server.region == leaf.region,
+            Role::Regional | Role::Rsu => server.region == leaf.region,
             Role::Cloud => true,
-            Role::Rsu => false,
         };
         match (&member.info, self.roster.is_leaf, member.is_leaf) {
             (_, false, false) => true,
@@ -72,7 +71,7 @@ impl Membership {
 
     /// Takes what a server says of a node. One that was decommissioned returns only if it is linked.
     pub(crate) fn take_listed(&mut self, listing: &Listing, now: Millis, fx: &mut Effects) {
-        let Listing { info: Some(info), is_leaf, reach, .. } = listing else { return };
+        let Listing { info: Some(info), is_leaf, version, reach, .. } = listing else { return };
         let (key, is_leaf, is_linked) = (info.key(), *is_leaf, *reach != Reach::Unlinked);
         if !self.members.contains_key(&key) {
             let is_departed = self.has_departed(key) && !is_linked;
@@ -80,9 +79,11 @@ impl Membership {
                 return;
             }
             let turn = self.departed.returns(key);
-            let member = Member { turn, ..Member::new(info.node_id.clone(), info.mesh_addr, None) };
-            self.members.insert(key, member);
+            let member = Member::new(info.node_id.clone(), info.mesh_addr, None);
+            self.members.insert(key, Member { turn, is_leaf, ..member });
         }
+        let is_later = self.members.get(&key).is_some_and(|known| known.version < *version);
+        let has_changed = is_later && self.set_leaf(key, is_leaf, now, fx);
         let is_peer = self.keeps_link_to(key) || fx.established(key, LinkKind::Fast);
         let Some(member) = self.members.get_mut(&key).filter(|known| known.node_id == info.node_id)
         else {
@@ -92,18 +93,19 @@ impl Membership {
         // A peer's handshake must find the log id that it had before.
         let takes_info = is_new || is_linked && !is_peer && member.info.as_ref() != Some(info);
         let has_moved = is_linked && member.addr != info.mesh_addr;
-        let has_changed = (is_new || is_linked) && member.is_leaf != is_leaf;
         if takes_info {
             member.info = Some(info.clone());
         }
         if has_moved {
             member.addr = info.mesh_addr;
         }
-        if has_changed {
-            member.is_leaf = is_leaf;
+        if is_later {
+            member.version = *version;
+        }
+        if takes_info || has_moved || is_later {
+            member.persist(fx);
         }
         if takes_info || has_moved || has_changed {
-            member.persist(fx);
             self.drop_targets(key);
             self.want_links(key, now, fx);
         }
@@ -156,24 +158,12 @@ impl Membership {
     }
 
     /// Whether this node is a leaf with a link to one of its servers.
-    pub(super) fn has_uplink(&self, fx: &Effects) -> bool {
+    pub(crate) fn has_uplink(&self, fx: &Effects) -> bool {
         self.roster.is_leaf && fx.routing.uplink.is_some()
     }
 
-    /// Closes the links by which a leaf has joined, once it has its own servers, and those to former neighbours.
-    pub(crate) fn close_join_links(&self, fx: &mut Effects) {
-        if !self.has_uplink(fx) {
-            return;
-        }
-        let linked = LinkKind::ALL.into_iter().flat_map(|kind| fx.peers(kind));
-        let is_spare = |peer: &NodeKey| !self.keeps_link_to(*peer) && !self.is_neighbour(*peer);
-        for peer in BTreeSet::from_iter(linked.filter(is_spare)) {
-            let Some(Member { node_id, .. }) = self.members.get(&peer) else { continue };
-            for kind in LinkKind::ALL {
-                let reason =
-                    "a leaf links only to the servers of its region and to its neighbours".into();
-                fx.push(Output::Refused { peer: node_id.clone(), kind, reason });
-            }
-        }
+    /// Whether this node is a leaf that has no use for a link to a member.
+    pub(crate) fn is_spare(&self, peer: NodeKey) -> bool {
+        self.roster.is_leaf && !self.keeps_link_to(peer) && !self.is_neighbour(peer)
     }
 }

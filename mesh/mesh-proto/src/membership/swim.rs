@@ -63,6 +63,13 @@ impl Swim {
         }
     }
 
+    /// Forgets all members, and takes an identity that outranks the one that they have declared down.
+    pub(crate) fn restart(&mut self, seed: u64) {
+        let own = self.foca.identity();
+        let next = Identity { renewal: own.renewal.saturating_add(1), ..own.clone() };
+        *self = Self { errors: self.errors, ..Self::new(next, seed) };
+    }
+
     pub(crate) fn handle_data(&mut self, data: &[u8], now: Millis) {
         let result = self.foca.handle_data(data, &mut self.runtime);
         self.after(result, now);

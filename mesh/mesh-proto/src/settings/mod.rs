@@ -106,6 +106,8 @@ pub(crate) struct Settings {
     has_common_change: bool,
     /// At a leaf that gets personal settings on demand.
     pub(crate) copies: Option<Box<Copies>>,
+    plan: Option<on_demand::FetchPlan>,
+    retired: Option<on_demand::Retired>,
     /// At a server of such leaves.
     pub(crate) watchers: Option<Box<Watchers>>,
     /// The linked peers that are such leaves.

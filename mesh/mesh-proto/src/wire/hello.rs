@@ -66,10 +66,17 @@ impl Features {
     pub(crate) const CHANNELS: Self = Self(8);
     /// With a new disk, it says when its sessions are back.
     pub(crate) const NEW_DISK: Self = Self(16);
-    /// It is a [leaf](crate::leaves) if it is a unit, and otherwise serves leaves.
-    pub(crate) const LEAVES: Self = Self(32);
-    /// It gets [personal settings](crate::settings::personal) on demand.
-    pub(crate) const ON_DEMAND: Self = Self(64);
+    /// The other bits hold a [`Mode`].
+    const MODE_SHIFT: u8 = 5;
+
+    pub(crate) fn mode(self) -> Mode {
+        Mode::ALL.get(usize::from(self.0 >> Self::MODE_SHIFT)).copied().unwrap_or(Mode::Peer)
+    }
+
+    pub(crate) fn with_mode(self, mode: Mode) -> Self {
+        let number = (0..).zip(Mode::ALL).find(|(_, known)| *known == mode);
+        self.with(Self(number.map_or(0, |(number, _)| number << Self::MODE_SHIFT)))
+    }
 
     pub(crate) fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0
@@ -90,6 +97,52 @@ impl Features {
         let rest = hello.and_then(|(_, rest)| postcard::take_from_bytes::<u16>(rest).ok());
         let bits = rest.and_then(|(_, rest)| rest.split_first());
         bits.map_or_else(<_>::default, |(bits, rest)| (Self(*bits), rest))
+    }
+}
+
+/// What a node is on a link, with regard to [leaves](crate::leaves).
+///
+/// `on_demand`: as a leaf it gets [personal settings](crate::settings::personal) on demand.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// Its release has no leaves.
+    Unaware,
+    Peer,
+    /// A peer whose mesh has leaves.
+    Inviting,
+    /// A unit that has met nobody. It becomes a leaf if the other end invites it, so that it never links
+    /// to a whole city.
+    New {
+        on_demand: bool,
+    },
+    Leaf {
+        on_demand: bool,
+    },
+}
+
+impl Mode {
+    /// By their numbers on the wire.
+    const ALL: [Self; 7] = [
+        Self::Unaware,
+        Self::Peer,
+        Self::Inviting,
+        Self::New { on_demand: false },
+        Self::New { on_demand: true },
+        Self::Leaf { on_demand: false },
+        Self::Leaf { on_demand: true },
+    ];
+
+    pub(crate) fn invites(self) -> bool {
+        matches!(self, Self::Inviting | Self::Leaf { .. })
+    }
+
+    /// Whether it is a leaf on a link whose other end has greeted with `other`.
+    pub(crate) fn is_leaf_to(self, other: Self) -> bool {
+        matches!(self, Self::Leaf { .. }) || matches!(self, Self::New { .. }) && other.invites()
+    }
+
+    pub(crate) fn is_on_demand(self) -> bool {
+        matches!(self, Self::New { on_demand: true } | Self::Leaf { on_demand: true })
     }
 }
 
@@ -153,5 +206,22 @@ impl Hello {
             return Err("its handshake lists too many forward logs".into());
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mode_keeps_the_released_features_and_a_new_unit_is_a_leaf_only_if_invited() {
+        let released = Features::PRINCIPALS.with(Features::CHANNELS);
+        assert_eq!(released.mode(), Mode::Unaware);
+        for mode in Mode::ALL {
+            assert!(released.with_mode(mode).has(released));
+            assert_eq!(released.with_mode(mode).mode(), mode);
+        }
+        let leaf_to = Mode::ALL.map(|other| Mode::New { on_demand: true }.is_leaf_to(other));
+        assert_eq!(leaf_to, [false, false, true, false, false, true, true]);
     }
 }

@@ -9,6 +9,7 @@ use super::frame::{
     TRAIL,
 };
 use crate::config::NodeInfo;
+use crate::leaves::choice::{Stance, Verdict};
 
 /// How well a node is reached. Better is greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -27,6 +28,8 @@ pub(crate) struct Listing {
     /// `None` if the server does not know the node.
     pub(crate) info: Option<NodeInfo>,
     pub(crate) is_leaf: bool,
+    /// The version of that.
+    pub(crate) version: u64,
     /// How many neighbours it takes, if it is a leaf that has said so.
     pub(crate) neighbours_max: Option<u8>,
     /// Whether it was decommissioned.
@@ -43,6 +46,24 @@ pub(crate) enum Neighbours {
     Wanted(u8),
     /// To the leaf, on each new link and when they change.
     Chosen(Vec<Listing>),
+}
+
+/// How units become leaves, and peers again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum TopologyFrame {
+    /// On each new link, and when the verdict changes. Only a server's verdict counts.
+    State {
+        stance: Stance,
+        is_leaf: bool,
+        version: u64,
+        verdict: Verdict,
+    },
+    /// To a server, on each new link: the sender takes these units for leaves if it is none, and for peers if
+    /// it is one. The server lists those of which it knows better.
+    Unlike(Vec<NodeKey>),
+    /// To a server: a leaf asks when the messages that it has sent have reached their nodes.
+    Drain(u64),
+    Drained(u64),
 }
 
 /// A frame that servers carry between two nodes without a link.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::frame::{decode, encode};
-use super::{Frame, Listing, Neighbours, Routed, WireError};
+use super::{Frame, Listing, Neighbours, Routed, TopologyFrame, WireError};
 
 // These continue the kinds of `frame.rs`. A node that does not know one skips the frame.
 const WALL_CLOCK: u8 = 36;
@@ -17,6 +17,7 @@ pub(super) const ROUTED: u8 = 52;
 pub(super) const LEAF: u8 = 53;
 const PERSONAL: u8 = 54;
 const NEIGHBOURS: u8 = 55;
+const TOPOLOGY: u8 = 56;
 
 /// A step of the exchange in `core/new_disk.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +48,7 @@ pub(crate) enum LinkFrame<B = Bytes> {
     Roster(Vec<Listing>),
     Routed(Routed),
     Neighbours(Neighbours),
+    Topology(TopologyFrame),
     /// From the hub of a leaf to that of its server, or back.
     Leaf(B),
     /// The exchange of [personal settings](crate::settings::personal).
@@ -66,6 +68,7 @@ impl<B: AsRef<[u8]>> LinkFrame<B> {
             Self::Roster(listings) => return encode(ROSTER, listings),
             Self::Routed(routed) => return encode(ROUTED, routed),
             Self::Neighbours(neighbours) => return encode(NEIGHBOURS, neighbours),
+            Self::Topology(frame) => return encode(TOPOLOGY, frame),
             Self::WallClock(body) => (&[WALL_CLOCK], body),
             Self::Warnings(body) => (&[WARNINGS], body),
             Self::Leaf(body) => (&[LEAF], body),
@@ -92,6 +95,7 @@ impl LinkFrame {
             [ROSTER, ..] => Some(Self::Roster(decode(ROSTER, &bytes[1..])?)),
             [ROUTED, ..] => Some(Self::Routed(decode(ROUTED, &bytes[1..])?)),
             [NEIGHBOURS, ..] => Some(Self::Neighbours(decode(NEIGHBOURS, &bytes[1..])?)),
+            [TOPOLOGY, ..] => Some(Self::Topology(decode(TOPOLOGY, &bytes[1..])?)),
             [LEAF, ..] => Some(Self::Leaf(bytes.slice(1..))),
             [PERSONAL, ..] => Some(Self::Personal(bytes.slice(1..))),
             [GRANT, ..] => Some(Self::Grant(bytes.slice(1..))),

@@ -23,9 +23,9 @@ pub use frame::{
     FlushDone, Forward, ForwardAck, Frame, RouteAck, RouteChange, RouteChunk, RouteChunkAck,
     RouteOps, RouteResync, WireError,
 };
-pub(crate) use hello::Features;
+pub(crate) use hello::{Features, Mode};
 pub use hello::{Hello, Received, RouteHead};
-pub(crate) use leaves::{Listing, Neighbours, Reach, Routed, may_be_routed};
+pub(crate) use leaves::{Listing, Neighbours, Reach, Routed, TopologyFrame, may_be_routed};
 pub(crate) use link_frame::{LinkFrame, NewDiskStep};
 pub use registry::{
     Beginning, BucketDigests, BucketKeys, BucketTags, GroupDigests, LookupAsk, LookupReply,

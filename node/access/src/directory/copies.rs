@@ -20,6 +20,8 @@ pub(super) struct Copies {
     leases: BTreeMap<String, Weak<Lease>>,
     complete: BTreeSet<Kind>,
     is_served: bool,
+    /// Until then the node has all entries, and this is being filled.
+    is_in_force: bool,
 }
 
 /// Keeps a client's entries at the leaf, as a part of its login.
@@ -61,18 +63,22 @@ pub fn groups_of(kind: Kind, value: &[u8]) -> Vec<Group> {
 impl Directory {
     /// From now on only the personal entries that [`Self::take_copy`] has named are known.
     pub fn hold_only_copies(&self) {
-        self.inner.write().copies.get_or_insert_default();
+        self.inner.write().copies.get_or_insert_default().is_in_force = true;
     }
 
     #[must_use]
     pub fn holds_only_copies(&self) -> bool {
-        self.inner.read().copies.is_some()
+        self.inner.read().copies.as_ref().is_some_and(|copies| copies.is_in_force)
     }
 
     /// Whether this is a leaf that can ask no server.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
-        self.inner.read().copies.as_ref().is_some_and(|copies| !copies.is_served)
+        self.inner
+            .read()
+            .copies
+            .as_ref()
+            .is_some_and(|copies| copies.is_in_force && !copies.is_served)
     }
 
     /// Returns whether connected clients have to be reviewed.
@@ -81,7 +87,7 @@ impl Directory {
     /// As [`Self::apply`].
     pub fn take_copy(&self, event: CopyEvent) -> Result<bool, String> {
         let change = |change: &mut dyn FnMut(&mut Copies) -> bool| {
-            self.inner.write().copies.as_mut().is_some_and(change)
+            change(self.inner.write().copies.get_or_insert_default())
         };
         match event {
             CopyEvent::Known { key, value, lease } => {
@@ -107,6 +113,11 @@ impl Directory {
                 self.inner.write().copies.iter_mut().for_each(|it| it.is_served = is_served);
                 Ok(false)
             }
+            CopyEvent::InForce(true) => {
+                self.hold_only_copies();
+                Ok(true)
+            }
+            CopyEvent::InForce(false) => Ok(self.inner.write().copies.take().is_some()),
         }
     }
 
@@ -116,7 +127,9 @@ impl Directory {
     /// The keys that are not known.
     pub fn lease(&self, need: Need<'_>) -> Result<Leases, Vec<String>> {
         let inner = self.inner.read();
-        let Some(copies) = &inner.copies else { return Ok(Leases::default()) };
+        let Some(copies) = inner.copies.as_ref().filter(|it| it.is_in_force) else {
+            return Ok(Leases::default());
+        };
         let (mut leases, mut missing) = (Vec::new(), Vec::new());
         for (kind, name) in need.entries() {
             let key = kind.key(name);
@@ -205,6 +218,17 @@ mod tests {
         ));
         drop(lease);
         assert_eq!(policy.decide(&client, &request, None), Decision::Ask(QUESTION));
+    }
+
+    #[test]
+    fn a_unit_that_becomes_a_leaf_knows_all_until_its_copies_are_in_force() {
+        let directory = Directory::default();
+        let events = [CopyEvent::Complete(Kind::User, true), CopyEvent::InForce(true)];
+        let known = events.into_iter().chain([CopyEvent::InForce(false)]).map(|event| {
+            directory.take_copy(event).unwrap();
+            directory.lease(Need::Password("u")).is_ok()
+        });
+        assert_eq!(Vec::from_iter(known), [true, false, true]);
     }
 
     #[test]

@@ -20,10 +20,9 @@ use verge_mqtt_proto::QoS;
 use verge_storage::Batch;
 use verge_storage::key::{CopiedLog, LinkInKey};
 
-use super::leaves::drop_served;
 use super::{Custody, Hub};
 use crate::debts;
-use crate::leaves::{Lent, Onward};
+use crate::leaves::{Lent, Onward, drop_served};
 use crate::origin_check::{self, Accepted};
 use crate::planner::{FromLeaf, Plan};
 use crate::record::{ForwardRecord, message_from_afar};
@@ -46,10 +45,10 @@ impl Hub {
             self.accept_copy(CopiedLog { origin, log_id }, record);
         } else {
             let first = self.batch.ops().len();
-            let lent = self.lending.as_ref().and_then(|_| Onward::of(record).lent);
+            let lent = self.shared.leaves.may_be_leaf().then(|| Onward::of(record).lent).flatten();
             let plan = self.plan_from_afar(origin, record, again, now);
             // Also for a loan that was dropped, or its lender would wait.
-            if let Some(Lent::Loan(place)) = lent.filter(|_| self.core.is_leaf(origin)) {
+            if let Some(Lent::Loan(place)) = lent {
                 self.send_receipt(origin, place, record, &plan);
             }
             if self.shared.copies.is_strict() {
@@ -123,12 +122,14 @@ impl Hub {
             self.collect_forwarded(&message, &mut targets, now);
         }
         let upward = onward.as_mut().and_then(|onward| onward.upward.take());
-        let upward = upward.as_ref().filter(|_| self.core.is_leaf(from));
+        let region = |info: &NodeInfo| info.region == self.core.own().region;
+        let is_own_unit =
+            |_: &_| self.shared.leaves.is_server() && self.core.info(from).is_some_and(region);
+        let upward = upward.as_ref().filter(is_own_unit);
         if let Some(upward) = upward.filter(|_| !targets.plain) {
             let from = FromLeaf { leaf: from, message: &message, extent, upward };
             return self.planner.reassign_for_leaf(from, &targets, now, &mut self.batch);
         }
-        let region = |info: &NodeInfo| info.region == self.core.own().region;
         let origin = match (crosses && upward.is_none(), self.core.info(from).is_some_and(region)) {
             (false, _) => Origin::Forwarded(&targets),
             (true, true) => Origin::Leaving(&targets),

@@ -59,30 +59,42 @@ impl Hub {
     /// The same hub, whose node [keeps its messages](crate::unrouted) until it knows its mesh's routes.
     #[doc(hidden)]
     #[must_use]
-    pub fn awaiting_routes(self) -> Self {
-        let is_new = self.core.is_joining() && !self.shared.leaves.is_leaf();
-        if is_new || self.shared.unrouted.messages() > 0 {
+    pub fn awaiting_routes(mut self) -> Self {
+        let is_leaf = self.shared.leaves.is_leaf();
+        let is_new =
+            if is_leaf { self.core.servers().next().is_none() } else { self.core.is_joining() };
+        if is_new || self.core.lacks_routes() || self.shared.unrouted.messages() > 0 {
             self.shared.unrouted.await_routes();
+            if is_leaf || self.core.lacks_routes() {
+                self.resume_change();
+            }
         }
         self
     }
 
+    /// Goes on fetching the routes of a node that is no leaf. Returns whether it has them, or waits no longer.
     #[cold]
-    pub(super) fn review_routes(&mut self, now: Now) {
-        if !self.core.has_met_mesh() || self.core.awaits_own_sessions() {
+    pub(super) fn review_routes(&mut self, may_fetch: bool, now: Now) -> bool {
+        if !may_fetch || !self.core.has_met_mesh() || self.core.awaits_own_sessions() {
             self.progress.routes_until = None;
-            return;
+            return false;
         }
         let until = *self.progress.routes_until.get_or_insert(now.mono + ROUTES_WITHIN);
-        let has_routes = self.core.fetch_routes();
+        let is_done = self.core.fetch_routes() || until <= now.mono;
         // The router must have them before any shard is told.
         self.drain(now);
-        if (has_routes || until <= now.mono) && self.shared.unrouted.release() {
+        self.progress.routes_until.take_if(|_| is_done);
+        is_done
+    }
+
+    /// Lets the shards forward what they have kept back.
+    pub(super) fn release_unrouted(&mut self) {
+        if self.shared.unrouted.release() {
             let messages = self.shared.unrouted.messages();
             tracing::info!(messages, "forwarding what was accepted before the routes were known");
-            let tell = |to| HubAction::Mail(ShardIndex(to), ToShard::RoutesKnown);
-            self.outputs.extend((0..self.config.shards).map(tell));
         }
+        let tell = |to| HubAction::Mail(ShardIndex(to), ToShard::RoutesKnown);
+        self.outputs.extend((0..self.config.shards).map(tell));
     }
 
     /// All settings that [`Self::poll_setting`] has returned are in force.

@@ -78,6 +78,7 @@ impl Hub {
                         && self.shared.add_late_routes(late, now, &mut self.batch)
                     {
                         self.mail_all(|| Mail::LateRoutes);
+                        self.empty_again();
                         self.backfill_for_leaves(now);
                     }
                 }

@@ -4,25 +4,22 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use verge_mesh_proto::internal::{BEYOND, ContactEvent};
-use verge_mesh_proto::{LinkKind, MeshCore, RegistryEntry};
+use verge_mesh_proto::{LinkKind, MeshCore};
 use verge_model::{Millis, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{QoS, TopicFilter, TopicName};
-use verge_storage::{Batch, StoreRows as _};
 
 use super::Hub;
-use crate::debts;
 use crate::leaves::fetches::Fetches;
 use crate::leaves::frame::Fetch;
-use crate::leaves::{Advice, Advised, Advisor, LeafFrame, LeafGroups, Onward, Pins, Served};
+use crate::leaves::{Advice, Advised, Advisor, LeafFrame, LeafGroups, Pins};
 use crate::mail::{HubAction, ToShard};
-use crate::planner::Plan;
 use crate::shard::api::{Mail, SessionNo, ShardIndex};
 use crate::shared::NodeShared;
 
 #[derive(Debug)]
 pub(super) enum Part {
-    /// The mesh has no leaves.
+    /// A unit that links to all nodes, or any node whose mesh cannot have leaves.
     Peer,
     Leaf(Box<Leaf>),
     Server(Box<Server>),
@@ -62,9 +59,9 @@ pub(super) struct Server {
 
 impl Part {
     pub(super) fn of(shared: &NodeShared, core: &MeshCore) -> Self {
-        let mut part = match (shared.leaves.are_used(), shared.leaves.is_leaf()) {
-            (false, _) => return Self::Peer,
-            (true, true) => {
+        let mut part = match (shared.leaves.is_server(), shared.leaves.is_leaf()) {
+            (false, false) => return Self::Peer,
+            (_, true) => {
                 // Sessions that ended with the process may have left copies.
                 let pinned = shared.leaves.pinned().iter().map(|filter| &**filter);
                 let fetches = Fetches::restore(core.own_routes().chain(pinned));
@@ -75,6 +72,16 @@ impl Part {
         };
         core.own_routes().for_each(|route| part.note_route(shared.node, route, true));
         part
+    }
+
+    /// Takes the fences that have not passed.
+    pub(super) fn take_fences(&mut self) -> impl Iterator<Item = (ShardIndex, u64)> + use<> {
+        let fences = if let Self::Leaf(leaf) = self {
+            std::mem::take(&mut leaf.fences)
+        } else {
+            VecDeque::new()
+        };
+        fences.into_iter().map(|fence| (fence.shard, fence.ticket))
     }
 
     /// This node has added a route, or removed one.
@@ -123,36 +130,6 @@ impl Part {
     }
 }
 
-/// Takes the sessions that had a message at its leaf, or as a loan, out of its plan.
-pub(super) fn drop_served(
-    shared: &NodeShared,
-    onward: &Onward,
-    plan: &mut Plan,
-    batch: &mut Batch,
-) {
-    if onward.served.is_empty() {
-        return;
-    }
-    plan.deliveries.retain(|(_, delivery)| {
-        let as_loan = Served::at(shared.node, delivery.session);
-        let entry = || {
-            let header = shared.store().session(delivery.session.0).ok()??;
-            RegistryEntry::decode(&header.subscription_clock).ok()
-        };
-        let has_had = delivery.share.is_none()
-            && (shared.leaves.names.has_had(
-                delivery.session,
-                &onward.served,
-                delivery.message.id.node,
-                entry,
-            ) || onward.served.binary_search(&as_loan).is_ok());
-        if has_had {
-            debts::delete_delivery(delivery, batch);
-        }
-        !has_had
-    });
-}
-
 impl Hub {
     /// Tells the shards how a node without a link is reached.
     pub(super) fn take_contact_event(&mut self, event: ContactEvent, now: Now) {
@@ -176,6 +153,12 @@ impl Hub {
                 self.refresh_peers();
                 self.mail_all(|| Mail::PeerDown(node));
             }
+            ContactEvent::Changed(node) => {
+                if let Part::Server(server) = &mut self.part {
+                    self.core.routes_of(node).for_each(|it| server.groups.note_routes([&*it]));
+                }
+                self.refresh_peers();
+            }
             ContactEvent::Dropped(node) => {
                 self.shared.silences.end(node);
                 self.shared.peer_clocks.forget(node);
@@ -187,7 +170,12 @@ impl Hub {
     }
 
     pub(super) fn ask_fence(&mut self, shard: ShardIndex, ticket: u64) {
-        let Part::Leaf(leaf) = &mut self.part else { return };
+        if self.shared.leaves.is_changing() {
+            return self.change.hold_fence(shard, ticket);
+        }
+        let Part::Leaf(leaf) = &mut self.part else {
+            return self.outputs.push_back(HubAction::Mail(shard, ToShard::FencePassed(ticket)));
+        };
         let round = self.core.ask_fence();
         leaf.fences.retain(|fence| (fence.round, fence.shard) != (round, shard));
         leaf.fences.push_back(Fence { round, fetch: leaf.fetches.last_ticket(), shard, ticket });
@@ -242,11 +230,8 @@ impl Hub {
             }
             Part::Leaf(leaf) => {
                 self.lending.iter_mut().for_each(|lending| lending.note_link());
-                let is_server = self.core.info(peer).is_some_and(|info| info.serves_clients());
-                match is_server
-                    && self.core.keeps_link_to(peer)
-                    && self.core.is_linked(peer, LinkKind::Fast)
-                {
+                let is_server = self.core.servers().any(|server| server == peer);
+                match is_server && self.core.is_linked(peer, LinkKind::Fast) {
                     true => {
                         leaf.fetches.link_up(peer);
                         let pinned = self.shared.leaves.pinned();

@@ -19,6 +19,7 @@ impl Hub {
     /// The peer's greeting on a link.
     pub fn handle_hello(&mut self, peer: &NodeId, kind: LinkKind, frame: Bytes, now: Now) {
         self.core.handle_hello(peer, kind, frame, now);
+        self.follow_first_shape();
         *self.shared.custody.copies.write() = self.core.disk_copies(now.mono);
         self.drain(now);
         if kind == LinkKind::Fast && self.core.is_linked(peer.key(), kind) {
@@ -46,8 +47,9 @@ impl Hub {
     /// No frame reaches the peer.
     pub(super) fn unlinked(&mut self, peer: NodeKey, now: Now) {
         self.reset_leaf_link(peer);
-        if self.core.is_routed_to(peer) {
-            // The link was only for joining.
+        let is_stranger = self.shared.leaves.is_leaf() && self.core.info(peer).is_none();
+        if is_stranger || self.core.is_routed_to(peer) {
+            // A leaf has no use for that link.
             return self
                 .with_components(now, |all, cx| all.handle_link_down(peer, LinkKind::Fast, cx));
         }

@@ -120,8 +120,9 @@ impl Hub {
         *self.shared.leaves.servers.write() =
             peers.clone().filter(|it| !self.core.is_leaf(*it)).collect();
         self.shared.set_peers(peers.collect());
+        *self.shared.leaves.neighbours.write() = self.core.linked_neighbours().collect();
         if let Some(lending) = &mut self.lending {
-            *self.shared.leaves.neighbours.write() = self.core.linked_neighbours().collect();
+            lending.regional = self.core.servers().collect();
             lending.routes.retain_heads(|node| self.core.is_leaf(node));
         }
     }

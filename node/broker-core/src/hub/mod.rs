@@ -11,6 +11,7 @@
 mod afar;
 pub mod api;
 mod catch_up;
+mod change;
 mod components;
 mod copies;
 mod cut_off;
@@ -107,6 +108,7 @@ pub struct Hub {
     progress: catch_up::Progress,
     cut_off: cut_off::Review,
     part: leaves::Part,
+    change: change::Change,
     /// Only a leaf has it.
     lending: Option<Box<neighbours::Lending>>,
     /// Set only by a driver of the released interface.
@@ -167,11 +169,9 @@ impl Hub {
     pub fn new(config: HubConfig, core: MeshCore, shared: Arc<NodeShared>) -> Self {
         let mut this = Self {
             planner: Planner::of_hub(&shared),
-            part: leaves::Part::of(&shared, &core),
-            lending: shared
-                .leaves
-                .is_leaf()
-                .then(|| Box::new(neighbours::Lending::restore(&shared))),
+            part: leaves::Part::Peer,
+            change: <_>::default(),
+            lending: None,
             deliveries: (0..config.shards).map(|_| Vec::new()).collect(),
             promise: config.promise,
             components: Components::new(&shared),
@@ -202,6 +202,7 @@ impl Hub {
             shared_head: <_>::default(),
             outputs: Actions::new(),
         };
+        this.take_part();
         this.core.open_channels();
         this.core.time_late_routes_from(late::timeline::HISTORY);
         this.core.restore_clock_skips(this.shared.own_clock.skips());
@@ -213,11 +214,6 @@ impl Hub {
         }
         this.shared.late.set_cut_off(this.cut_off_since(Millis(0)));
         this.restore_buddy();
-        // Until the first turn has seen whether receipts are missing.
-        Class::ALL
-            .into_iter()
-            .for_each(|class| this.core.hold_upward(class, this.lending.is_some()));
-        this.hold_fences();
         this.share_route_head();
         if let Err(error) = this.shared.arrivals.restore(this.shared.store(), &mut this.batch) {
             tracing::error!(%error, "arrival marks cannot be read; late messages may repeat");
@@ -275,6 +271,7 @@ impl Hub {
             ToHub::Fence { shard, ticket } => self.ask_fence(shard, ticket),
             ToHub::Beginnings { server, sessions } => self.core.tell_beginnings(server, &sessions),
             ToHub::Subscribed { session, filters } => self.part.note_subscribed(session, &filters),
+            ToHub::Topology(chosen) => self.core.choose_topology(chosen),
             ToHub::WantSettings(keys) => self.core.want_settings(&keys),
             ToHub::Inspect(ask) => ask(self),
             ToHub::Send(to, channel, frame) => self.core.send_on(to, channel, &frame),
@@ -344,6 +341,7 @@ impl Hub {
         }
         self.outputs.extend(self.taken_back.committed(ticket));
         self.receipts_committed(ticket.0);
+        self.change_committed(ticket, result.is_ok(), now);
         self.live_goes(&mut durable);
         for rows in durable.queues {
             self.with_components(now, |all, cx| all.queues.handle_commit(rows, result.is_ok(), cx));
@@ -492,6 +490,7 @@ impl Hub {
             .chain(self.deferred.poll_timeout())
             .chain(self.reports.due)
             .chain(self.own_sessions_due())
+            .chain(self.change.due)
             .chain(self.lending.as_ref().and_then(|lending| lending.poll_timeout()))
             .fold(own, Millis::min);
         self.core.poll_timeout().min(own)
@@ -505,8 +504,14 @@ impl Hub {
             self.with_components(now, Components::handle_timeout);
             self.drain(now);
         }
-        if self.shared.unrouted.lacks_routes() {
-            self.review_routes(now);
+        if self.change.is_active() || self.core.wants_change() {
+            self.review_change(now);
+        }
+        if self.shared.unrouted.lacks_routes()
+            && !self.shared.leaves.is_changing()
+            && self.review_routes(true, now)
+        {
+            self.release_unrouted();
         }
         if self.cut_off != cut_off::Review::Done {
             self.review_cut_off(now);

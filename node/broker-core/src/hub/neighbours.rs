@@ -45,6 +45,8 @@ enum Servers {
 #[derive(Debug)]
 pub(super) struct Lending {
     pub(super) routes: NeighbourRoutes,
+    /// The regional nodes of this region.
+    pub(super) regional: Vec<NodeKey>,
     servers: Servers,
     classes: [Log; Class::ALL.len()],
     /// When a turn is needed although nothing else happens.
@@ -72,7 +74,7 @@ impl Lending {
             ..Log::default()
         };
         let (routes, classes) = (NeighbourRoutes::default(), Class::ALL.map(log));
-        Self { routes, servers: Servers::Out, classes, due: None }
+        Self { routes, regional: Vec::new(), servers: Servers::Out, classes, due: None }
     }
 
     /// A link has begun or ended. A probe may be lost with it, and has not gone on a new one.
@@ -96,7 +98,7 @@ impl Hub {
     /// A frame has come on the fast link of a peer.
     pub(super) fn note_server_heard(&mut self, peer: NodeKey, now: Now) {
         if let Some(lending) = &mut self.lending
-            && self.shared.leaves.servers.read().contains(&peer)
+            && lending.regional.contains(&peer)
         {
             lending.servers = Servers::Heard(now.mono);
         }
@@ -126,7 +128,7 @@ impl Hub {
             && let Servers::Heard(_) = lending.servers
         {
             lending.servers = Servers::Probed;
-            for server in self.shared.leaves.servers.read().iter() {
+            for server in &lending.regional {
                 self.core.send_leaf_frame(*server, &LeafFrame::Probe.encode());
             }
         }
@@ -151,7 +153,7 @@ impl Hub {
         let answers = |node: NodeKey| {
             core.is_linked(node, LinkKind::Fast) && shared.silences.since(node).is_none()
         };
-        match (shared.leaves.servers.read().iter().copied().any(answers), lending.servers) {
+        match (lending.regional.iter().copied().any(answers), lending.servers) {
             (false, _) => lending.servers = Servers::Out,
             (true, Servers::Out) => lending.servers = Servers::Heard(now.mono),
             (true, Servers::Heard(_) | Servers::Probed) => {}
@@ -165,7 +167,8 @@ impl Hub {
             let Self { lending: Some(lending), core, shared, .. } = self else { return };
             let log = &mut lending.classes[class as usize];
             log.is_probing &= lending.servers == Servers::Probed;
-            let wait = log.loans.review(now.mono, shared.doubt.limit, |node| core.is_leaf(node));
+            let is_member = |node| core.info(node).is_some();
+            let wait = log.loans.review(now.mono, shared.doubt.limit, is_member);
             let more = (lends && log.has_unseen).then_some(now.mono);
             lending.due = lending.due.into_iter().chain(wait.until).chain(more).min();
             core.hold_upward(

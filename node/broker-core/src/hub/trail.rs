@@ -63,6 +63,8 @@ pub(super) struct Trails {
     asked: u64,
     /// Who waits for the Will of a client of this node: the latest asker for each.
     will_askers: FxHashMap<ClientKey, Asker>,
+    /// Who waits for the messages that are kept back during a [change](super::change).
+    held: Vec<Asker>,
 }
 
 /// The last message of each publisher in one log.
@@ -142,7 +144,10 @@ impl Hub {
             return self.core.send_trail(to, frame);
         }
         let client = frame.client.clone();
-        if self.first_not_passed(&client).is_some() || !self.carriers(&client, now).is_empty() {
+        if self.holds_trails()
+            || self.first_not_passed(&client).is_some()
+            || !self.carriers(&client, now).is_empty()
+        {
             self.core.send_trail(to, frame);
             self.answer_when_passed(Asker { node: to, client, hops: 0 }, now);
         }
@@ -196,7 +201,21 @@ impl Hub {
         self.trails.logs.retain(|(peer, _), _| *peer != node);
     }
 
+    /// The messages that were kept back are in the logs.
+    pub(super) fn release_trails(&mut self, now: Now) {
+        for asker in std::mem::take(&mut self.trails.held) {
+            self.answer_when_passed(asker, now);
+        }
+    }
+
+    fn holds_trails(&self) -> bool {
+        self.shared.leaves.is_changing() && self.trails.held.len() < ASKERS_MAX
+    }
+
     fn answer_when_passed(&mut self, asker: Asker, now: Now) {
+        if self.holds_trails() {
+            return self.trails.held.push(asker);
+        }
         if let Some((log, seq)) = self.first_not_passed(&asker.client) {
             let askers = self.trails.askers.entry(log).or_default();
             if askers.len() < ASKERS_MAX {

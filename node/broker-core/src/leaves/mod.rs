@@ -22,11 +22,14 @@ mod names;
 pub(crate) mod neighbour_routes;
 mod pins;
 pub(crate) mod receipts;
+mod served;
 mod trailers;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
+use verge_mesh_proto::internal::StoredTopology;
 use verge_model::{NodeKey, Role};
 
 pub(crate) use self::advice::{Advice, Advised, Advisor};
@@ -34,19 +37,20 @@ pub(crate) use self::frame::LeafFrame;
 pub(crate) use self::groups::LeafGroups;
 pub(crate) use self::names::{Lineage, Served, SessionNames};
 pub(crate) use self::pins::Pins;
+pub(crate) use self::served::drop_served;
 pub(crate) use self::trailers::{Lent, Onward, Upward};
 use crate::shared::NodeShared;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
-    Leaf,
-    Server,
-}
 
 /// What a node's threads share of this.
 #[derive(Debug, Default)]
 pub(crate) struct Leaves {
-    part: OnceLock<Part>,
+    /// Set if the mesh may have leaves.
+    role: OnceLock<Role>,
+    is_leaf: AtomicBool,
+    /// Whether this unit keeps messages back for a [change](crate::hub) between leaf and peer.
+    is_changing: AtomicBool,
+    /// The server that meanwhile gets what cannot be kept back. Its log outlasts the change.
+    pub(crate) detour: RwLock<Option<NodeKey>>,
     pub(crate) names: SessionNames,
     /// The filters that this leaf has [pinned](pins).
     pinned: OnceLock<Vec<Arc<str>>>,
@@ -57,10 +61,18 @@ pub(crate) struct Leaves {
 }
 
 impl Leaves {
-    /// Whether the mesh has leaves.
+    /// Whether the mesh may have leaves.
     #[inline]
     pub(crate) fn are_used(&self) -> bool {
-        self.part.get().is_some()
+        self.role.get().is_some()
+    }
+
+    pub(crate) fn may_be_leaf(&self) -> bool {
+        self.role.get() == Some(&Role::Rsu)
+    }
+
+    pub(crate) fn is_server(&self) -> bool {
+        self.role.get() == Some(&Role::Regional)
     }
 
     pub(crate) fn pinned(&self) -> &[Arc<str>] {
@@ -69,20 +81,42 @@ impl Leaves {
 
     #[inline]
     pub(crate) fn is_leaf(&self) -> bool {
-        self.part.get() == Some(&Part::Leaf)
+        self.is_leaf.load(Ordering::Acquire)
+    }
+
+    #[inline]
+    pub(crate) fn is_changing(&self) -> bool {
+        self.is_changing.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_changing(&self, is_so: bool) {
+        self.is_changing.store(is_so, Ordering::Release);
+    }
+
+    pub(crate) fn detour(&self) -> Option<NodeKey> {
+        self.is_changing().then(|| *self.detour.read()).flatten()
+    }
+
+    /// Whether this unit's messages are routed only later: by its server, or by itself after a change.
+    pub(crate) fn routes_later(&self) -> bool {
+        self.is_changing() || self.is_leaf()
     }
 }
 
 impl NodeShared {
-    /// Makes this node a leaf if it is a unit, and otherwise a server of leaves. Call it before any session
-    /// is restored.
+    /// Lets this node take part in a mesh with leaves. Call it before any session is restored.
     #[doc(hidden)]
-    pub fn use_leaves(&self, role: Role) {
-        let part = if role == Role::Rsu { Part::Leaf } else { Part::Server };
-        if self.leaves.part.set(part).is_ok() && part == Part::Leaf {
-            self.router.send_all_upward();
-            self.places.assume_strangers_near();
-            self.retained.limit_copies_apart(self.node);
+    pub fn use_leaves(&self, role: Role, stored: &StoredTopology) {
+        self.leaves.role.get_or_init(|| role);
+        self.leaves.set_changing(stored.is_changing());
+        self.set_leaf(stored.is_leaf());
+    }
+
+    pub(crate) fn set_leaf(&self, is_leaf: bool) {
+        if self.leaves.is_leaf.swap(is_leaf, Ordering::AcqRel) != is_leaf {
+            self.router.send_all_upward(is_leaf);
+            self.places.assume_strangers_near(is_leaf);
+            self.retained.limit_copies_apart(is_leaf.then_some(self.node));
         }
     }
 

@@ -1,7 +1,6 @@
 //! At a [leaf](crate::leaves), the region of nodes that it knows only as the origin of messages.
 
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
 
 use parking_lot::RwLock;
 use verge_model::NodeKey;
@@ -13,15 +12,17 @@ const FOREIGN_NODES_MAX: usize = 4_096;
 
 /// The nodes that servers have said to be of another region. Set only at a leaf.
 #[derive(Debug, Default)]
-pub(super) struct Strangers(OnceLock<RwLock<BTreeSet<NodeKey>>>);
+pub(super) struct Strangers {
+    abroad: RwLock<Option<BTreeSet<NodeKey>>>,
+}
 
 impl Strangers {
     pub(super) fn are_placed(&self) -> bool {
-        self.0.get().is_some()
+        self.abroad.read().is_some()
     }
 
     pub(super) fn is_near(&self, node: NodeKey) -> bool {
-        self.0.get().is_some_and(|abroad| !abroad.read().contains(&node))
+        self.abroad.read().as_ref().is_some_and(|abroad| !abroad.contains(&node))
     }
 }
 
@@ -31,15 +32,13 @@ impl Places {
         strangers
     }
 
-    /// From now on an unknown node is of this region, unless it is [said not to be](Self::note_abroad).
-    pub(crate) fn assume_strangers_near(&self) {
-        let Strangers(abroad) = self.strangers();
-        abroad.get_or_init(RwLock::default);
+    /// At a leaf an unknown node is of this region, unless it is [said not to be](Self::note_abroad).
+    pub(crate) fn assume_strangers_near(&self, is_leaf: bool) {
+        *self.strangers().abroad.write() = is_leaf.then(BTreeSet::new);
     }
 
     pub(crate) fn note_abroad(&self, node: NodeKey) {
-        let Strangers(abroad) = self.strangers();
-        let Some(mut abroad) = abroad.get().map(RwLock::write) else { return };
+        let Some(abroad) = &mut *self.strangers().abroad.write() else { return };
         if abroad.len() >= FOREIGN_NODES_MAX && !abroad.contains(&node) {
             abroad.pop_first();
         }
@@ -56,7 +55,7 @@ mod tests {
         let (places, node) = (Places::default(), NodeKey(1));
         let placed = || (places.in_region(node), places.is_abroad(node));
         assert_eq!(placed(), (false, false));
-        places.assume_strangers_near();
+        places.assume_strangers_near(true);
         assert_eq!(placed(), (true, false));
         places.note_abroad(node);
         assert_eq!(placed(), (false, true));

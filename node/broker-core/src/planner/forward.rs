@@ -78,7 +78,9 @@ impl Planner {
         if message.qos == QoS::AtMostOnce && !message.retain && !is_owed {
             plan.transients.push((node, message.class, bytes));
         } else {
-            batch.append_forward(node, message.class, bytes);
+            let is_upward = self.onward.as_ref().is_some_and(|onward| onward.upward.is_some());
+            let detour = is_upward.then(|| self.shared.leaves.detour()).flatten();
+            batch.append_forward(detour.unwrap_or(node), message.class, bytes);
             plan.stored = true;
         }
     }

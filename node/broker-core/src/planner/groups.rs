@@ -78,7 +78,9 @@ impl Planner {
                 let hops = targets.hops + 1;
                 let of = MovedMessage { message, group: &group, hops, not: &[] };
                 // A leaf is told of other members only while it has one itself.
-                let upward = self.shared.leaves.is_leaf().then_some(GroupMember::Region(BEYOND));
+                let has_server =
+                    self.shared.leaves.is_leaf() || self.shared.leaves.detour().is_some();
+                let upward = has_server.then_some(GroupMember::Region(BEYOND));
                 self.give_other(of, false, now, batch)
                     .or_else(|| Some(self.give_to(upward?, of, now, batch)))
             });
@@ -142,7 +144,9 @@ impl Planner {
                     routes: None,
                 };
                 let mut record = record.encode();
-                if self.shared.leaves.is_leaf() {
+                let detour = self.shared.leaves.detour();
+                let node = detour.unwrap_or(node);
+                if self.shared.leaves.is_leaf() || detour.is_some() {
                     record = Onward { upward: Some(Upward::default()), ..Onward::default() }
                         .append_to(record);
                 }

@@ -27,7 +27,7 @@ impl Planner {
     pub(crate) fn of_shard(config: &ShardConfig, shared: &Arc<NodeShared>) -> Self {
         let LateWindow { age_max, bytes_max } = config.terms.late_window;
         let window = LateWindow { age_max, bytes_max: bytes_max / usize::from(config.count) };
-        let keeps = config.mesh && !shared.leaves.is_leaf() && !age_max.is_zero() && bytes_max > 0;
+        let keeps = config.mesh && !age_max.is_zero() && bytes_max > 0;
         let recent =
             keeps.then(|| Box::new(Recent::of_shard(window, config.index.0, config.count, shared)));
         let unrouted = config.mesh.then(|| {
@@ -39,16 +39,20 @@ impl Planner {
 
     /// The planner of a hub: a server keeps what it lately routed for its leaves.
     pub(crate) fn of_hub(shared: &Arc<NodeShared>) -> Self {
-        let routes_for_leaves = shared.leaves.are_used() && !shared.leaves.is_leaf();
-        let recent =
-            routes_for_leaves.then(|| Box::new(Recent::in_memory(LateWindow::default(), shared)));
+        let recent = shared
+            .leaves
+            .is_server()
+            .then(|| Box::new(Recent::in_memory(LateWindow::default(), shared)));
         Self { recent, ..Self::new(Arc::clone(shared)) }
     }
 
     /// Whether such a message is kept for routes that come late.
     #[inline]
     pub(crate) fn keeps(&self, topic: &Topic, qos: QoS) -> bool {
-        self.recent.is_some() && qos != QoS::AtMostOnce && topic.rules.scope != Scope::Node
+        self.recent.is_some()
+            && qos != QoS::AtMostOnce
+            && topic.rules.scope != Scope::Node
+            && !self.shared.leaves.is_leaf()
     }
 
     /// Whether it is also stored for them, because the node is cut off.

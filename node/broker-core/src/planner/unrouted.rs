@@ -8,6 +8,7 @@ use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
 
 use super::{Plan, Planner};
+use crate::leaves::{Onward, Upward, drop_served};
 use crate::record::{message_from_afar, message_to_record};
 use crate::router::Match;
 use crate::topic_policy::Scope;
@@ -22,8 +23,14 @@ impl Planner {
         self.unrouted
             .as_ref()
             .is_some_and(|log| log.is_open(&shared.unrouted) || shared.leaves.is_leaf())
-            && qos != QoS::AtMostOnce
-            && topic.rules.scope != Scope::Node
+            && is_kept(topic, qos)
+    }
+
+    /// Whether this node does that.
+    #[inline]
+    pub(super) fn keeps_back(&self, topic: &Topic, qos: QoS) -> bool {
+        self.unrouted.as_ref().is_some_and(|log| log.is_open(&self.shared.unrouted))
+            && is_kept(topic, qos)
     }
 
     /// Stores a message that has been planned for this node. Returns false if it must be forwarded after all.
@@ -37,6 +44,7 @@ impl Planner {
     ) -> bool {
         let mut groups = Vec::new();
         self.add_local_groups(topic, message, &mut groups);
+        let served = self.served_among(&topic.matches.locals);
         // Warnings are replicated records, and repair brings them.
         let Some(log) = self.unrouted.as_mut().filter(|_| self.attachment.is_none()) else {
             return false;
@@ -44,14 +52,14 @@ impl Planner {
         let (locals, shared) = (&topic.matches.locals, &self.shared);
         let plain = locals.iter().filter(|found| found.share.is_none());
         let sessions = plain.map(|found| found.session.0).collect();
-        let row = Row { message: message_to_record(message), extent, sessions, groups };
+        let row = Row { message: message_to_record(message), extent, sessions, groups, served };
         log.add(&row, shared.next_queue_seq(), &shared.unrouted, batch)
     }
 
     /// Plans a stored message for all who have not had it: other nodes, work queues, groups, and sessions
     /// that have come here with a subscription to it.
     pub(crate) fn plan_unrouted(&mut self, row: Row, now: Now, batch: &mut Batch) -> Plan {
-        let Row { message, extent, sessions, groups } = row;
+        let Row { message, extent, sessions, mut groups, served } = row;
         let shared = Arc::clone(&self.shared);
         let message = match message_from_afar(message, shared.next_message_id()) {
             Ok(message) if shared.own_clock.is_expired(&message, now) => return Plan::default(),
@@ -83,16 +91,34 @@ impl Planner {
             let is_due = |no| matches.locals.iter().any(|found| found.session == no);
             self.follow_with_kept(&message, is_due, now, batch, &mut plan);
         }
-        if self.keeps(&topic, message.qos) {
-            let kept = self.kept(&topic, &message, extent, groups.clone(), now);
-            plan.stored |= self.keep_recent(kept, now, batch);
-        }
-        self.forward(&matches, &message, extent, batch, &mut plan);
-        self.spread_retained(&matches, &message, extent, batch, &mut plan);
-        self.keep(topic);
+        // A session may have left, and come back as another.
+        let mut onward = Onward { served, ..Onward::default() };
+        drop_served(&shared, &onward, &mut plan, batch);
         let mut queues = shared.work.of_topic(name);
         queues.retain(|queue| !is_served(queue.share_group.as_str()));
         self.collector.collect((&message, &queues), (&shared, now), batch, &mut plan);
+        if shared.leaves.is_leaf() {
+            onward.served.extend(self.served_among(&matches.locals));
+            onward.served.sort_unstable();
+            self.add_local_groups(&topic, &message, &mut groups);
+            onward.upward = Some(Upward { accepted: None, groups });
+            self.append_upward(&message, extent, onward, batch, &mut plan);
+        } else {
+            if self.keeps(&topic, message.qos) {
+                let kept = self.kept(&topic, &message, extent, groups, now);
+                plan.stored |= self.keep_recent(kept, now, batch);
+            }
+            self.onward = Some(Box::new(onward));
+            self.forward(&matches, &message, extent, batch, &mut plan);
+            self.onward = None;
+            self.spread_retained(&matches, &message, extent, batch, &mut plan);
+        }
+        self.keep(topic);
         plan
     }
+}
+
+#[inline]
+fn is_kept(topic: &Topic, qos: QoS) -> bool {
+    qos != QoS::AtMostOnce && topic.rules.scope != Scope::Node
 }

@@ -11,7 +11,7 @@ use verge_warnings::record::Record;
 
 use super::{MovedMessage, Plan, Planner};
 use crate::late::recent::Kept;
-use crate::leaves::{Onward, Upward};
+use crate::leaves::{Onward, Served, Upward};
 use crate::record::{ForwardRecord, message_to_record};
 use crate::router::parts::FilterParts;
 use crate::router::{Audience, ForwardTargets, Match, Origin};
@@ -47,12 +47,30 @@ impl Planner {
         let mut upward =
             Upward { accepted: message.retain.then_some(now.mono), groups: Vec::new() };
         self.add_local_groups(topic, message, &mut upward.groups);
-        let may_move = |found: &&Match| found.share.is_none() && message.qos != QoS::AtMostOnce;
+        let locals = if message.qos == QoS::AtMostOnce { &[][..] } else { &topic.matches.locals };
+        let served = self.served_among(locals);
+        let onward = Onward { served, upward: Some(upward), ..Onward::default() };
+        self.append_upward(message, extent, onward, batch, plan);
+    }
+
+    /// The sorted names of the sessions among these that may have moved when the message is routed.
+    pub(super) fn served_among(&self, locals: &[Match]) -> Vec<Served> {
         let name = |found: &Match| self.shared.leaves.names.served(found.session, found.durable);
         let mut served =
-            Vec::from_iter(topic.matches.locals.iter().filter(may_move).filter_map(name));
+            Vec::from_iter(locals.iter().filter(|it| it.share.is_none()).filter_map(name));
         served.sort_unstable();
         served.dedup();
+        served
+    }
+
+    pub(super) fn append_upward(
+        &mut self,
+        message: &Arc<Message>,
+        extent: Extent,
+        onward: Onward,
+        batch: &mut Batch,
+        plan: &mut Plan,
+    ) {
         let record = ForwardRecord {
             targets: ForwardTargets { plain: true, ..ForwardTargets::default() },
             message: message_to_record(message),
@@ -60,7 +78,7 @@ impl Planner {
             crosses: true,
             routes: None,
         };
-        self.onward = Some(Box::new(Onward { served, upward: Some(upward), ..Onward::default() }));
+        self.onward = Some(Box::new(onward));
         self.send(BEYOND, message, &record, batch, plan);
         self.onward = None;
     }

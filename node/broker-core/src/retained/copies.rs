@@ -51,10 +51,9 @@ impl Retained {
         goes
     }
 
-    /// Gives a leaf's copies limits of their own, so that they take no room from its clients' values. Call it
-    /// before any value is set.
-    pub(crate) fn limit_copies_apart(&self, leaf: NodeKey) {
-        self.store.write().leaf = Some(leaf);
+    /// Gives a leaf's copies limits of their own, so that they take no room from its clients' values.
+    pub(crate) fn limit_copies_apart(&self, leaf: Option<NodeKey>) {
+        self.store.write().set_leaf(leaf);
     }
 
     /// Says whether [`Self::take_changes`] is wanted.
@@ -146,13 +145,13 @@ mod tests {
     fn a_leafs_copies_and_own_values_take_no_room_from_each_other() {
         let limits = crate::retained::RetainedLimits { messages_max: 2, ..<_>::default() };
         let retained = Retained::new(limits);
-        retained.limit_copies_apart(NodeKey(1));
         let admits = |node, topic: &str| {
             let mut message = message(node, 1, 1);
             Arc::make_mut(&mut message).topic = Box::<str>::from(topic).try_into().unwrap();
             retained.admit(&message, Extent::default()).is_ok()
         };
         assert_eq!(["a", "b", "c"].map(|topic| admits(2, topic)), [true, true, false]);
+        retained.limit_copies_apart(Some(NodeKey(1)));
         assert_eq!(["x", "y", "z"].map(|topic| admits(1, topic)), [true, true, false]);
         retained.evict("a", |_| true);
         assert_eq!([admits(1, "z"), admits(2, "c")], [false, true]);

@@ -58,7 +58,7 @@ pub(super) struct Store {
     /// At a server whose leaves have pins, the topics that were set.
     pub(super) changed: Option<BTreeSet<Box<str>>>,
     /// At a leaf, which limits its own messages and its copies apart.
-    pub(super) leaf: Option<NodeKey>,
+    leaf: Option<NodeKey>,
     /// What its copies take of the whole.
     copies: Usage,
     pub(super) quotas: Arc<[RealmQuota]>,
@@ -302,6 +302,17 @@ impl Store {
 
     pub(super) fn message_count(&self) -> usize {
         self.slots.len() - self.tombstones.len() - self.own
+    }
+
+    pub(super) fn set_leaf(&mut self, leaf: Option<NodeKey>) {
+        self.leaf = leaf;
+        let mut copies = Usage::default();
+        self.slots.for_each(|topic, slot| {
+            if self.is_copy(slot.value.node) {
+                copies = copies.combine(Usage::of(topic, &slot.value), usize::saturating_add);
+            }
+        });
+        self.copies = copies;
     }
 
     /// Whether a value of this node counts as a copy.

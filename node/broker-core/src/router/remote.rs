@@ -67,11 +67,11 @@ pub(crate) struct GroupMembers {
 }
 
 impl super::Router {
-    /// Makes every message that is published here go to this leaf's servers too.
-    pub(crate) fn send_all_upward(&self) {
+    /// Says whether every message that is published here goes to this unit's servers too.
+    pub(crate) fn send_all_upward(&self, is_leaf: bool) {
         let remotes = &mut self.table.write().remotes;
         remotes.is_a_region(verge_mesh_proto::internal::BEYOND);
-        remotes.unwanted = Some(Box::default());
+        remotes.unwanted = is_leaf.then(Box::default);
         self.changed();
     }
 

@@ -79,4 +79,6 @@ pub enum CopyEvent {
     Complete(Kind, bool),
     /// Whether any server answers questions.
     Served(bool),
+    /// Whether the node has only what these events have named. It says so after them.
+    InForce(bool),
 }

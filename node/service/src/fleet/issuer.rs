@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use verge_config::Config;
 use verge_config::fleet::GrantMode;
-use verge_config::internal::Topology;
 use verge_config::security::AdminRole;
 use verge_mesh::enrol::{Applicant, fingerprint};
 use verge_mesh::pki::{self, CaFolder, CertifyError, Lifetime, Occasion, Validity};
@@ -212,7 +211,7 @@ impl Issuer {
         Ok(Credentials {
             chains,
             authorities: identity.authorities_pem(),
-            defaults: defaults(&config, fleet.started_with.added.mesh.topology),
+            defaults: defaults(&config),
             settings,
             grant,
         })
@@ -303,8 +302,8 @@ pub(super) async fn publish(host: &dyn Host, key: String, value: Bytes) -> Resul
     if is_stored { Ok(()) } else { Err(Cause::from("a setting cannot be stored").into()) }
 }
 
-/// Whom a new node trusts: those that its issuer does. It has its issuer's topology too.
-fn defaults(config: &Config, topology: Topology) -> BTreeMap<String, String> {
+/// Whom a new node trusts: those that its issuer does.
+fn defaults(config: &Config) -> BTreeMap<String, String> {
     let list = |nodes: &[NodeId]| nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(",");
     let (issuers, mut peers) = (&config.settings.issuers, config.admin.access.peers.clone());
     if !peers.is_empty() {
@@ -317,7 +316,5 @@ fn defaults(config: &Config, topology: Topology) -> BTreeMap<String, String> {
         ("fleet.grants", grants.to_owned()),
         ("mesh.verify_relayed", config.mesh.verify_relayed.to_string()),
     ];
-    // Earlier releases do not know this key.
-    let topology = (topology != Topology::Full).then(|| ("mesh.topology", topology.to_string()));
-    values.into_iter().chain(topology).map(|(key, value)| (key.to_owned(), value)).collect()
+    values.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }

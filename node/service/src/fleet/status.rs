@@ -107,8 +107,21 @@ pub struct Status {
     /// The mesh's IP packets in both directions in this calendar month (UTC). Earlier releases do not count them.
     #[serde(default)]
     pub backhaul_month_bytes: Option<u64>,
+    /// Whether units are leaves. `null` without a mesh, and from earlier releases.
+    #[serde(default)]
+    pub topology: Option<TopologyStatus>,
     /// What is wrong.
     pub alarms: Vec<Alarm>,
+}
+
+/// The topology as one node sees it.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct TopologyStatus {
+    /// `leaves` or `full`: of a unit what it is itself, otherwise what the units are, which may be `mixed`.
+    pub name: String,
+    /// What keeps units from becoming leaves, or a leaf from linking to all nodes.
+    pub reason: Option<String>,
 }
 
 /// The parameter of `/readyz`.
@@ -193,6 +206,7 @@ impl Fleet {
             clients: 0,
             backlog: 0,
             backhaul_month_bytes: self.backhaul.lock().count(),
+            topology: None,
             alarms,
         }
     }

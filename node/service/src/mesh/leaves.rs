@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use verge_config::Config;
 use verge_config::internal::{AddedMesh, Topology};
 use verge_mesh::{LinkKind, Links};
-use verge_mesh_proto::{MeshCore, Restored};
-use verge_model::{NodeKey, Now};
-use verge_storage::internal::meta;
-use verge_storage::key::KeyBuf;
-use verge_storage::{Batch, Family, Op, Store, StoreError};
+use verge_mesh_proto::MeshCore;
+use verge_mesh_proto::internal::{Obstacle, Stance, StoredTopology, TopologyView};
+use verge_model::{NodeKey, Now, Role};
+use verge_storage::{Store, StoreError};
+
+use crate::fleet::status::TopologyStatus;
 
 /// How much longer than the leaf its peer waits, so that only one of them probes.
 const PROBE_MARGIN: Duration = Duration::from_secs(4);
@@ -17,56 +19,78 @@ const PROBE_MARGIN: Duration = Duration::from_secs(4);
 /// until the leaf is down, 5 s for a Will's keepers, and a second to spare.
 const UNTIL_WILLS: Duration = Duration::from_secs(25);
 
-/// Why a node cannot run with its `mesh.topology`.
+/// Why a node cannot take its place in the topology.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopologyError {
-    /// Its data was routed by the other one.
+    /// Only a server can route its messages, and it would not speak to one.
     #[error(
-        "mesh.topology = \"{configured}\": this node has joined a mesh of the topology \"{stored}\", \
-         which cannot change; set it back"
+        "mesh.wire_max = 1: this unit is a leaf; start it with mesh.topology = \"full\" first, and wait \
+         until its status says so"
     )]
-    Changed {
-        /// What the key says.
-        configured: Topology,
-        /// What the data directory says.
-        stored: Topology,
-    },
+    LeafOnFirstWire,
     /// The data directory.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// Stores the topology of a node that has met no other, and checks that of one that has.
-pub fn fix_topology(
-    configured: Topology,
-    restored: &Restored,
-    store: &dyn Store,
-) -> Result<(), TopologyError> {
-    let (family, key) = (Family::Meta, KeyBuf::from_slice(meta::HAS_LEAVES.prefix));
-    let stored = store.get(family, &key)?.map_or(Topology::Full, |_| Topology::Leaves);
-    if stored == configured {
-        return Ok(());
+/// Reads a node's place in the topology. `None` if it can have no part in a mesh with leaves.
+pub fn load(config: &Config, store: &dyn Store) -> Result<Option<StoredTopology>, TopologyError> {
+    let stored = StoredTopology::load(store, config.node.role == Role::Rsu)?;
+    let knows_leaves = config.mesh.wire_max > 1;
+    match config.mesh.is_on() {
+        true if !knows_leaves && stored.has_only_copies() => Err(TopologyError::LeafOnFirstWire),
+        is_on => Ok((is_on && knows_leaves).then_some(stored)),
     }
-    if !restored.members.is_empty() {
-        return Err(TopologyError::Changed { configured, stored });
+}
+
+/// What the operator has chosen.
+#[must_use]
+pub fn stance(keys: &AddedMesh) -> Stance {
+    match keys.topology {
+        Topology::Auto => Stance::Open,
+        Topology::Full => Stance::Full,
+        Topology::Leaves => Stance::Leaves,
     }
-    let mut batch = Batch::new();
-    batch.push(match configured {
-        Topology::Leaves => Op::Put { family, key, value: <_>::default() },
-        Topology::Full => Op::Delete { family, key },
-    });
-    store.commit(&[batch], true)?;
-    Ok(())
 }
 
 /// Gives a new core its topology.
-pub fn set_up(core: &mut MeshCore, keys: &AddedMesh, now: Now) {
-    if keys.topology == Topology::Leaves {
-        core.use_leaves(now);
-        core.take_neighbours(keys.neighbours_max);
-        core.probe_idle_links_every(keys.idle_dead_after.0.0.saturating_sub(UNTIL_WILLS));
-    }
+pub fn set_up(core: &mut MeshCore, keys: &AddedMesh, stored: StoredTopology, now: Now) {
+    core.use_leaves(stance(keys), stored, now);
+    core.take_neighbours(keys.neighbours_max);
+    core.probe_idle_links_every(keys.idle_dead_after.0.0.saturating_sub(UNTIL_WILLS));
+}
+
+/// The topology as a node's status names it, and why it is not the other one.
+#[must_use]
+pub fn describe(core: &MeshCore) -> Option<TopologyStatus> {
+    let TopologyView { is_leaf, leaves, peers, obstacle } = core.topology()?;
+    let name = |node| {
+        let members = core.members().into_iter().map(|member| member.node_id);
+        let found = members.chain([core.own().node_id.clone()]).find(|it| it.key() == node);
+        found.map_or_else(|| "the regional nodes".to_owned(), |it| it.to_string())
+    };
+    let reason = obstacle.map(|obstacle| match obstacle {
+        Obstacle::Key(node) => format!("mesh.topology is \"full\" at {}", name(node)),
+        Obstacle::Release(node) => format!("{} runs an earlier release", name(node)),
+        Obstacle::Upgrade(_) => {
+            "the mesh was upgraded, and stays full until mesh.topology is \"leaves\" at a regional node"
+                .to_owned()
+        }
+        Obstacle::Away(node) => format!("waiting for {} to link or be decommissioned", name(node)),
+        Obstacle::Server(node) => format!("{} has not chosen leaves", name(node)),
+        Obstacle::Backlog(node) => format!("waiting for the backlog for {}", name(node)),
+        Obstacle::NoServer => "the region has no regional node".to_owned(),
+        Obstacle::Behind => "waiting to catch up with the mesh".to_owned(),
+    });
+    let name = match core.own().role {
+        Role::Rsu if is_leaf => "leaves",
+        Role::Rsu => "full",
+        _ if leaves > 0 && peers > 0 => "mixed",
+        _ if leaves > 0 || peers == 0 && obstacle.is_none() => "leaves",
+        Role::Regional | Role::Cloud => "full",
+    };
+    Some(TopologyStatus { name: name.to_owned(), reason })
 }
 
 /// Lets a new link to or from a leaf keep only its NAT mapping while it is idle.

@@ -281,9 +281,6 @@ impl ConfigChange {
 /// What can be said of a value without its node.
 fn check(key: &str, value: &str) -> Result<(), ApiError> {
     match key.strip_prefix(FILE_PREFIX) {
-        _ if key == "mesh.topology" => {
-            Err(invalid(format!("{key} cannot change once nodes have joined")))
-        }
         _ if LOCAL_KEYS.contains(&key) => {
             Err(invalid(format!("{key} is set at the node or by its grant, not through the mesh")))
         }

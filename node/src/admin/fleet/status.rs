@@ -1,12 +1,14 @@
 //! The state of every node, seen from one: status, alarms, logs, and targets for Prometheus.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Method, header};
 use axum::{Extension, Json};
 use serde::Serialize;
 use serde_json::Value;
+use tokio::time::timeout;
 use utoipa::ToSchema;
 use verge_model::{NodeId, Role};
 use verge_runtime::clock::wall;
@@ -15,6 +17,7 @@ use verge_service::admin::page::{ApiError, Page, PageQuery};
 use verge_service::admin::remote::Call;
 use verge_service::fleet::Fleet;
 use verge_service::fleet::status::{Alarm, Status};
+use verge_service::mesh::leaves;
 use verge_service::telemetry::recent;
 
 use crate::admin::mesh_wide::{GATHER_TIMEOUT, NodeQuery};
@@ -25,6 +28,8 @@ use crate::mesh::view::MemberView;
 const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
 /// Messages and rows that may wait at a node for others, without an alarm.
 const BACKLOG_MAX: u64 = 100_000;
+/// A node whose mesh thread is busy for longer gives the rest of its status.
+const TOPOLOGY_WITHIN: Duration = Duration::from_secs(1);
 const EARLIER_RELEASE: &str = "it runs an earlier release, which gives no status and ignores revisions, grants and the replicated CRL";
 
 /// A member with its status.
@@ -104,6 +109,8 @@ impl Admin {
     async fn own_status(&self) -> Result<Status, ApiError> {
         let (counts, mut own) = (self.counts().await?, self.resources(self.fleet()?));
         (own.clients, own.backlog) = (counts.connected, own.backlog + counts.held);
+        let topology = self.mailboxes.hub.inspect(|hub| leaves::describe(hub.core()));
+        own.topology = timeout(TOPOLOGY_WITHIN, topology).await.ok().and_then(Result::ok).flatten();
         Ok(own)
     }
 

@@ -86,7 +86,9 @@ pub(super) fn run(args: &CtlArgs, command: &FleetCommand, page: &str) -> Result<
                 "BACKHAUL",
                 "ALARMS",
             ];
-            list("fleet", &titles, status)?
+            let (answer, text) = list("fleet", &titles, status)?;
+            let text = text + &topology_notes(&answer);
+            (answer, text)
         }
         FleetCommand::Alarms => list("alarms", &["NODE", "ALARM", "MESSAGE"], |it| {
             fields(it, &["node_id", "alarm", "message"])
@@ -144,6 +146,18 @@ fn status(node: &Value) -> Vec<String> {
     row.push(it["backhaul_month_bytes"].as_u64().map_or("-".to_owned(), bytes));
     row.push(if kinds.is_empty() { "-".to_owned() } else { kinds.join(",") });
     row
+}
+
+/// Says why the units of a region are not all leaves, as its regional nodes see it.
+fn topology_notes(answer: &Value) -> String {
+    let servers = items(&answer["items"]).iter().filter(|node| node["role"] == "regional");
+    let notes = servers.map(|node| &node["status"]["topology"]).filter_map(|it| {
+        let (name, reason) = (it["name"].as_str()?, it["reason"].as_str());
+        let reason = reason.map(|_| format!(": {}", whole(&it["reason"]))).unwrap_or_default();
+        (name != "leaves" || !reason.is_empty())
+            .then(|| format!("topology is {}{reason}\n", whole(&it["name"])))
+    });
+    std::collections::BTreeSet::from_iter(notes).into_iter().collect()
 }
 
 /// A page of a list below `/api/v1/`, as a table whose cells are not cut.

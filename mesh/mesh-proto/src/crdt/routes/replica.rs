@@ -276,6 +276,10 @@ impl Replicas {
     pub(crate) fn count(&self, origin: NodeKey) -> usize {
         self.origins.get(&origin).map_or(0, |replica| replica.routes.len())
     }
+
+    pub(crate) fn filters_of(&self, origin: NodeKey) -> impl Iterator<Item = Arc<str>> {
+        self.origins.get(&origin).into_iter().flat_map(|replica| replica.routes.filters())
+    }
 }
 
 fn check_filter(filter: &str) -> Result<(), String> {

@@ -43,6 +43,18 @@ impl Registry {
     /// This node is a leaf: it knows the regions of only some nodes.
     pub(crate) fn know_few_nodes(&mut self) {
         self.abroad.near = Some(BTreeSet::new());
+        // Servers take the beginnings that a leaf names for those of its own clients.
+        self.begun = <_>::default();
+    }
+
+    /// This node is a leaf no more, and has been told of all nodes.
+    pub(crate) fn know_all_nodes(&mut self) {
+        self.abroad.near = None;
+    }
+
+    /// A unit has become a leaf, and so is no registry replica of its region.
+    pub(crate) fn note_leaf(&mut self, node: NodeKey) {
+        self.abroad.units.remove(&node);
     }
 
     /// A leaf has been told of a node of its own region.

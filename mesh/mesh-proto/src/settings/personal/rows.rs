@@ -48,6 +48,19 @@ pub struct StoredCopies {
 }
 
 impl StoredCopies {
+    /// The rows of a unit that becomes a leaf. `is_whole`: it has had all settings until now.
+    pub(in crate::settings) fn begin(is_whole: bool, batch: &mut Batch) -> Self {
+        Self::delete(batch);
+        let complete = BTreeSet::from_iter(Kind::ALL.into_iter().filter(|_| is_whole));
+        complete.iter().for_each(|kind| Fact::Complete(*kind).store(true, batch));
+        Self { complete, ..Self::default() }
+    }
+
+    pub(in crate::settings) fn delete(batch: &mut Batch) {
+        let prefix = KeyBuf::from_slice(SETTING_COPIES.prefix);
+        batch.push(Op::DeletePrefix { family: Family::Meta, prefix });
+    }
+
     /// Reads the rows. Where one is missing, the node only knows less.
     ///
     /// # Errors

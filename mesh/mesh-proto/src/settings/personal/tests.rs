@@ -123,7 +123,7 @@ impl Bed {
                 CopyEvent::Dropped(key) => _ = self.known.remove(&key).unwrap(),
                 CopyEvent::Complete(kind, true) => _ = self.complete.insert(kind),
                 CopyEvent::Complete(kind, false) => _ = self.complete.remove(&kind),
-                CopyEvent::Served(_) => {}
+                CopyEvent::Served(_) | CopyEvent::InForce(_) => {}
             }
         }
     }

@@ -34,7 +34,7 @@ impl Fences {
 
 /// A session's subscriptions have just entered the router, or left it.
 pub(super) fn open(shard: &mut Shard, no: SessionNo) {
-    if shard.shared.leaves.is_leaf() {
+    if shard.shared.leaves.routes_later() {
         let ticket = shard.number();
         shard.fences.tickets.insert(no, ticket);
         let mail = ToHub::Fence { shard: shard.config.index, ticket };

@@ -422,7 +422,7 @@ impl Shard {
             let mut logs = logs.iter().filter(|(_, segment)| segment.takes_more());
             let all_here = logs.clone().all(|(log, _)| log.node == config.node);
             logs.any(|(log, segment)| {
-                if shared.leaves.is_leaf() && log.node != config.node {
+                if shared.leaves.routes_later() && log.node != config.node {
                     // A leaf has no other node's routes.
                     return scope == Scope::Mesh
                         || scope == Scope::Region && !shared.places.is_abroad(log.node);

@@ -141,7 +141,7 @@ impl Shard {
 
     /// Whether a node is linked, was, or is a member. A leaf cannot tell.
     fn is_peer(&self, node: NodeKey) -> bool {
-        self.shared.leaves.is_leaf()
+        self.shared.leaves.routes_later()
             || self.peers.contains(&node)
             || self.shared.silences.since(node).is_some()
             || self.shared.peers().contains(&node)

@@ -201,8 +201,9 @@ fn route_of<S: Store + ?Sized>(
         }
     };
     if shared.leaves.are_used() {
-        // Only a leaf tells the epochs of its sessions, and it has few.
-        let header = shared.leaves.is_leaf().then(|| store.session(key.session_no).ok()?).flatten();
+        // Only a unit tells the epochs of its sessions, and it has few.
+        let header =
+            shared.leaves.may_be_leaf().then(|| store.session(key.session_no).ok()?).flatten();
         shared.leaves.names.note(
             SessionNo(key.session_no),
             Served { name: client_hash, epoch: header.map_or(0, |header| header.claim.epoch) },

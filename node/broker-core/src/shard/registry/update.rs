@@ -180,7 +180,7 @@ impl Shard {
     /// Tells a session's homes what this node knows of it.
     pub(in crate::shard) fn put_registry(&mut self, no: SessionNo) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        if self.shared.leaves.is_leaf() {
+        if self.shared.leaves.may_be_leaf() {
             self.shared.leaves.names.note_epoch(no, session.claim.epoch);
         }
         session.say_all();

@@ -1,0 +1,129 @@
+//! Which topology a mesh gets, and how it changes under traffic.
+
+use serde_json::{Value, json};
+use verge_mqtt_proto::QoS::{AtLeastOnce, ExactlyOnce};
+
+use crate::client::Client;
+use crate::node::{Node, linked};
+use crate::site::Site;
+use crate::time::{millis, until};
+
+fn topology(node: &Node) -> Value {
+    node.get("/api/v1/status")["topology"].clone()
+}
+
+fn becomes(name: &str, nodes: &[&Node]) {
+    until(&format!("the topology is {name}"), || {
+        nodes.iter().all(|it| topology(it)["name"] == name)
+    });
+}
+
+fn choose(site: &Site, name: &str) -> String {
+    site.configure("r", &format!("[mesh]\ntopology = '{name}'\n"))
+}
+
+fn client(id: &str, at: &Node) -> Client {
+    let mut client = Client::v5(id);
+    client.connect(at.mqtt);
+    client
+}
+
+fn unit(site: &Site, name: &str, join: &[&Node]) -> Node {
+    let node = site.default_mesh_node(name, "rsu", join);
+    node.with(["mesh.neighbours_max=0", "settings.issuers=r"]).started()
+}
+
+fn server(site: &Site, topology: &str, join: &[&Node]) -> Node {
+    let mut node = site.default_mesh_node("r", "regional", join).with(["settings.issuers=r"]);
+    node.args(["--config", &choose(site, topology)]);
+    node.started()
+}
+
+#[test]
+fn units_are_leaves_once_their_region_has_a_regional_node_and_a_new_one_may_join_at_a_leaf() {
+    let site = Site::new();
+    let a = unit(&site, "a", &[]);
+    let b = unit(&site, "b", &[&a]);
+    linked(&[&a, &b]);
+    assert_eq!(topology(&b), json!({"name": "full", "reason": "the region has no regional node"}));
+    let r = server(&site, "auto", &[&a]);
+    becomes("leaves", &[&r, &a, &b]);
+
+    let mut reader = client("reader", &a);
+    reader.subscribe("t", AtLeastOnce);
+    let c = unit(&site, "c", &[&b]);
+    let mut writer = client("writer", &c);
+    writer.publish("t", "from the start", AtLeastOnce);
+    writer.settle();
+    assert_eq!(reader.next().text(), "from the start");
+    for unit in [&a, &b, &c] {
+        until("it knows only its server", || unit.list("members").len() == 2);
+    }
+    assert!(!c.log().contains("now links to all nodes"));
+}
+
+#[test]
+fn a_mesh_changes_in_both_directions_and_every_message_comes_once_and_in_order() {
+    let site = Site::new();
+    let r = server(&site, "full", &[]);
+    let [a, b, mut c] = ["a", "b", "c"].map(|name| unit(&site, name, &[&r]));
+    linked(&[&r, &a, &b, &c]);
+    assert!(r.ctl(["status"]).contains("topology is full: mesh.topology is \"full\" at r"));
+    let [mut reader, mut away] = [("reader", &b), ("away", &c)].map(|(id, at)| client(id, at));
+    [&mut reader, &mut away].into_iter().for_each(|it| _ = it.subscribe("t", ExactlyOnce));
+    away.disconnect();
+    until("the routes are known", || a.list("routes").len() == 2);
+    let mut keeper = client("keeper", &c);
+    keeper.publish_with("sign", "50", AtLeastOnce, true);
+    keeper.settle();
+
+    let (mut writer, mut sent) = (client("writer", &a), 0);
+    let mut change = |name: &str, units: &[&Node]| {
+        choose(&site, name);
+        r.hang_up();
+        let mut after = 0;
+        until("the units have changed, and messages flow", || {
+            for _ in 0..20 {
+                writer.publish("t", &sent.to_string(), ExactlyOnce);
+                sent += 1;
+                writer.work(millis(1));
+            }
+            after += usize::from(units.iter().all(|it| topology(it)["name"] == name));
+            after > 3
+        });
+        writer.settle();
+    };
+    change("leaves", &[&a, &b, &c]);
+    until("a leaf has dropped its copies", || {
+        a.metric("verge_retained_messages", "") == 0 && a.list("routes").is_empty()
+    });
+    // Only the server can tell the others what this one wants.
+    c.kill();
+    change("full", &[&a, &b]);
+    until("a peer has all values", || a.metric("verge_retained_messages", "") == 1);
+    c.start();
+    becomes("full", &[&r, &c]);
+    change("leaves", &[&a, &b, &c]);
+
+    away.connect(c.mqtt);
+    for client in [&mut reader, &mut away] {
+        (0..sent).for_each(|number| assert_eq!(client.next().text(), number.to_string()));
+        client.work(millis(200));
+        assert_eq!(client.take(), None);
+    }
+}
+
+#[test]
+fn a_unit_that_is_off_holds_up_the_change_to_leaves_and_the_status_names_it() {
+    let site = Site::new();
+    let r = server(&site, "full", &[]);
+    let [a, mut b] = ["a", "b"].map(|name| unit(&site, name, &[&r]));
+    linked(&[&r, &a, &b]);
+    b.terminate();
+    choose(&site, "leaves");
+    r.hang_up();
+    let waiting = json!({"name": "full", "reason": "waiting for b to link or be decommissioned"});
+    until("both say why", || topology(&r) == waiting && topology(&a) == waiting);
+    b.start();
+    becomes("leaves", &[&r, &a, &b]);
+}
