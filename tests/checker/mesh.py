@@ -85,6 +85,8 @@ class Mesh:
         seeds = [self.network.ports[it].relay for it in regionals if it != place]
         if self.options.leaves:
             settings = ["mesh.topology=leaves", "mesh.neighbours_max=0", *settings]
+        else:
+            settings = ["mesh.topology=full", *settings]
         return [f"--join={HOST}:{port}" for port in seeds] + [f"--set={it}" for it in settings]
 
 

@@ -303,6 +303,9 @@ pub(crate) const STRICT_BORDERS: u64 = 30_000_000_000;
 /// The first seed in which a cut-off node restarts before it hears of new subscriptions.
 pub(crate) const RESTARTS: u64 = 31_000_000_000;
 
+/// From here on two owners of a session send the same QoS 2 message.
+pub(crate) const TWO_SENDERS: u64 = 32_000_000_000;
+
 impl Family {
     pub(crate) const OVERLAPS: [Self; 4] =
         [Self::Overlap, Self::OverlapStrict, Self::OverlapAbroad, Self::OverlapAbroadStrict];
@@ -489,6 +492,7 @@ impl Family {
     /// The families that the seeds near this one take in turn.
     pub(crate) fn around(seed: u64) -> &'static [Self] {
         match seed % TOPOLOGY_SEEDS {
+            TWO_SENDERS.. => &Self::OVERLAPS[..2],
             RESTARTS.. => &[Self::NewsRestart],
             STRICT_BORDERS.. => &Self::OVERLAPS[3..],
             OVERLAPS.. => &Self::OVERLAPS[..3],

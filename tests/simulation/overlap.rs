@@ -8,6 +8,7 @@ use rand::seq::SliceRandom as _;
 use verge_mesh_proto::LinkKind;
 use verge_mqtt_proto::{ProtocolVersion, QoS};
 
+use crate::family::TWO_SENDERS;
 use crate::fickle::{FICKLE, TOPICS};
 use crate::plan::{Maker, SIGN};
 use crate::world::{Act, Fading, MS};
@@ -17,6 +18,9 @@ pub(crate) const TOKENLESS: &str = "legacy";
 impl Maker {
     pub(crate) fn overlap(&mut self) {
         use QoS::{AtLeastOnce, ExactlyOnce};
+        if self.plan.seed >= TWO_SENDERS {
+            return self.two_senders();
+        }
         let signs =
             [(format!("{SIGN}road/1"), AtLeastOnce), (format!("{SIGN}road/2"), ExactlyOnce)];
         let wants = [("tel/#", ExactlyOnce), ("sign/car/#", ExactlyOnce), ("log", AtLeastOnce)];
@@ -41,6 +45,38 @@ impl Maker {
         }
         let apart = self.rng.random_range(2_000..5_000);
         self.times(apart).into_iter().for_each(|at| self.any_fault(at));
+    }
+
+    /// A vehicle leaves its first node unnoticed, which goes on sending into the dead connection. The second
+    /// node sends the same messages under its own packet ids, and the third hears of the first ids first.
+    fn two_senders(&mut self) {
+        let mut nodes = Vec::from_iter(0..self.plan.nodes);
+        nodes.shuffle(&mut self.rng);
+        let [first, second, third] = [0, 1, 2].map(|at| nodes[at]);
+        let office = self.add("app-0".into(), Vec::new(), third);
+        let client = self.add("v0".into(), vec![("cmd/v0".into(), QoS::ExactlyOnce)], first);
+        self.plan.clients[client].version = ProtocolVersion::V5;
+        self.vehicles.push(client);
+        // The bulk link still brings it messages.
+        for &b in &nodes[1..] {
+            self.put(0, Act::Cut { a: first, b, kinds: vec![LinkKind::Fast], down: 6_000 * MS });
+        }
+        let down = self.rng_ms(4_000..12_000);
+        for (at, act) in [
+            (500, Act::Fade { client, how: Fading::Mute }),
+            (600, Act::Roam { client, to: second, polite: false }),
+            (4_000, Act::Fade { client, how: Fading::Mute }),
+            (4_100, Act::Publish { client: office, topic: "cmd/v0".into(), qos: QoS::ExactlyOnce }),
+            (4_500, Act::Cut { a: second, b: third, kinds: LinkKind::ALL.to_vec(), down }),
+            (4_600, Act::Roam { client, to: third, polite: false }),
+        ] {
+            let jitter = self.rng_ms(0..150);
+            self.put(at * MS + jitter, act);
+        }
+    }
+
+    fn rng_ms(&mut self, range: std::ops::Range<u64>) -> u64 {
+        self.rng.random_range(range.start * MS..range.end * MS)
     }
 
     fn roamer(&mut self, name: &str, wants: Vec<(String, QoS)>, stay: u64) -> usize {

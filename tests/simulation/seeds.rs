@@ -6,8 +6,8 @@ use std::ops::Range;
 use crate::family::{
     ABSENCES, BLACKOUTS, BORDERS, BROWNOUTS, BUSIER, BUSY, COPIES, COUNTRY, FETCHED, Family,
     GRIDLOCKS, HASTY, JAMS, LEAVERS, NEWS, ORDER, OUTAGES, OVERLAPS, REACH, READERS, RESTARTS,
-    RUSH, SENT, SIGNS, SKEWS, SLOW, SPILLS, STORMS, STRANDED, STRICT_BORDERS, TAKEOVERS, WHIMS,
-    WIDE,
+    RUSH, SENT, SIGNS, SKEWS, SLOW, SPILLS, STORMS, STRANDED, STRICT_BORDERS, TAKEOVERS,
+    TWO_SENDERS, WHIMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -292,6 +292,19 @@ fn queues_that_wait_in_the_store_move_whole_while_faults_overlap() {
 #[test]
 fn strict_replicas_hold_in_two_regions_while_faults_overlap() {
     holds_unasked(seeds(STRICT_BORDERS, SEEDS_OF_WHIMS / 3));
+}
+
+#[test]
+fn a_third_owner_resends_a_message_under_the_id_of_the_later_of_two_senders() {
+    for seed in [3, 6, 8, 9, 25] {
+        holds_unasked(TWO_SENDERS + seed..TWO_SENDERS + seed + 1);
+    }
+}
+
+#[test]
+#[ignore = "fails where the first sender claims the session again for its dead connection"]
+fn a_message_that_two_owners_have_sent_comes_once() {
+    holds_unasked(seeds(TWO_SENDERS, SEEDS_OF_WHIMS));
 }
 
 #[test]

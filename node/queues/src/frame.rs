@@ -28,6 +28,8 @@ pub(crate) enum Frame {
     Store(Page),
     /// The answer, once they are durable.
     Stored(Vec<(Id, Outcome)>),
+    /// Whether leaves of the sender have workers, to which no link of the receiver leads.
+    Behind(bool),
 }
 
 /// The best that a node has of workers.

@@ -20,12 +20,14 @@
 //! | `backlog` | the messages that one node holds: leases, retries, retention, dead letters |
 //! | `dispatcher` | the workers of one node, and what it pulls for them |
 //! | `transfer` | moves a backlog to another node |
+//! | `behind` | finds the workers at the leaves of other regions |
 //! | `frame` | frames between nodes |
 //! | `node` | all queues of a node: inputs and their routing |
 //! | `output` | what the driver does |
 //! | `view` | counts and dead letters for the operator |
 
 mod backlog;
+mod behind;
 mod declared;
 mod dispatcher;
 mod frame;

@@ -10,6 +10,7 @@ use verge_storage::Family;
 use verge_storage::record::MessageRecord;
 
 use crate::backlog::Backlog;
+use crate::behind::Behind;
 use crate::declared::{Collected, Declared};
 use crate::dispatcher::{Dispatcher, Lease, WorkerId};
 use crate::frame::{Failure, Frame, Item, Outcome, Page, Staff};
@@ -40,6 +41,7 @@ pub struct Queues {
     /// Outcomes to send. Those for a peer without a link, no more than workers had of it, wait for one.
     outcomes: BTreeMap<(NodeKey, Arc<str>), Outcomes>,
     targets: Targets,
+    behind: Behind,
 }
 
 type Outcomes = Vec<(Id, Outcome)>;
@@ -76,6 +78,7 @@ impl Queues {
             watchers: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             targets: Targets::default(),
+            behind: Behind::default(),
         }
     }
 
@@ -100,6 +103,7 @@ impl Queues {
             for peer in self.peers.iter().filter(|_| queue.staff != Staff::None) {
                 io.send(*peer, name, &Frame::Watch(Staff::None));
             }
+            self.behind.tell(&queue.backlog.queue.name, std::iter::empty(), io);
             queue.backlog.discard(io);
         } else if io
             .store
@@ -161,6 +165,7 @@ impl Queues {
     /// Frames to and from a peer may have been lost.
     pub fn handle_link_down(&mut self, peer: NodeKey) {
         self.peers.remove(&peer);
+        self.behind.link_down(peer);
         self.watchers.values_mut().for_each(|peers| _ = peers.remove(&peer));
         self.watchers.retain(|_, peers| !peers.is_empty());
         self.queues.values_mut().for_each(|queue| queue.dispatcher.forget(peer));
@@ -182,6 +187,13 @@ impl Queues {
         self.targets = Targets { nodes, is_draining };
     }
 
+    /// Tells a regional node its leaves, and the regional nodes of other regions.
+    #[doc(hidden)]
+    pub fn set_leaves(&mut self, leaves: BTreeSet<NodeKey>, mut far: BTreeSet<NodeKey>) {
+        far.retain(|it| self.peers.contains(it));
+        (self.behind.leaves, self.behind.far) = (leaves, far);
+    }
+
     /// A peer's frame. `is_granted` says whether the peer may send a message, and `can_store` whether
     /// the disk has room.
     ///
@@ -198,6 +210,7 @@ impl Queues {
         let is_granted = |it: &Item| Class::ALL.contains(&it.head.class) && is_granted(&it.message);
         match (frame, self.queues.get_mut(&name)) {
             (Frame::Watch(staff), _) => self.watch(from, name, staff),
+            (Frame::Behind(has_workers), _) => self.behind.hear(from, name, has_workers),
             (Frame::Pull(demand), queue) => {
                 let page = queue.map(|it| it.backlog.share(from, demand, nodes, io));
                 io.send(from, &name, &Frame::Page(page.unwrap_or_default()));
@@ -324,12 +337,18 @@ impl Queues {
         }
         let others = self.watchers.get(name).into_iter().flatten().map(|(peer, it)| (*peer, it.0));
         let staffs = others.chain([(self.node, staff)]);
+        let with_workers = staffs.clone().filter(|(_, staff)| *staff != Staff::None);
+        let is_unattended = with_workers.clone().next().is_none() && self.targets.nodes.is_empty();
+        self.behind.tell(name, with_workers.map(|(node, _)| node), io);
+        let abroad = is_unattended
+            .then(|| Targets { nodes: self.behind.servers_of(name), ..Targets::default() });
         queue.dispatcher.has_sound = staffs.clone().any(|it| it.1 == Staff::Sound);
         let best = if queue.dispatcher.has_sound { Staff::Sound } else { Staff::Failing };
         let takers = Vec::from_iter(staffs.filter(|it| it.1 == best).map(|it| it.0));
         queue.backlog.keep_up((nodes > 1, &takers), io);
         let has_more = (0..PULLS_MAX).all(|_| queue.dispatch(self.node, nodes, io));
-        queue.transfer.step(&mut queue.backlog, (&self.targets, has_workers), io);
+        let targets = abroad.as_ref().unwrap_or(&self.targets);
+        queue.transfer.step(&mut queue.backlog, (targets, has_workers), io);
         for (peer, (_, is_told)) in self.watchers.get_mut(name).into_iter().flatten() {
             let is_ready = queue.backlog.has_any_for(*peer);
             if std::mem::replace(is_told, is_ready) != is_ready {

@@ -1,5 +1,5 @@
-//! Moves a backlog to another node, one page at a time: from a roadside unit to a regional node, and
-//! away from a node that is drained.
+//! Moves a backlog to another node, one page at a time: from a roadside unit to a regional node, to
+//! a region whose leaves have [the only workers](crate::behind), and away from a node that is drained.
 
 use std::time::Duration;
 

@@ -147,6 +147,13 @@ pub(super) async fn objection(
     name: &str,
 ) -> Result<Option<String>, ApiError> {
     let loss = answer_of(admin.mailboxes.hub.inspect(move |hub| hub.loss_with(node))).await?;
+    if answer_of(admin.mailboxes.hub.inspect(move |hub| hub.core().is_last_server(node))).await? {
+        return Ok(Some(
+            "is the last regional node of its region, and only it has the routes of the leaves: add \
+             another first, or change mesh.topology to \"full\", or use --force"
+                .to_owned(),
+        ));
+    }
     let Loss { held, waiting } = loss.map_err(unreadable)?;
     let Some(held) = held else {
         return Ok(Some(

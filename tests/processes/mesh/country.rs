@@ -101,6 +101,7 @@ impl<'a> Country<'a> {
             &format!("mesh.cert={}", file(format!("{name}.pem"))),
             &format!("mesh.key={}", file(format!("{name}.key"))),
             &format!("mesh.ca={}", file("ca.pem".to_owned())),
+            "mesh.topology=full",
             "auth.allow_anonymous=always",
             "storage.promise=buffered",
             "node.shards=2",

@@ -3,8 +3,9 @@
 use serde_json::{Value, json};
 use verge_mqtt_proto::QoS::{AtLeastOnce, ExactlyOnce};
 
+use super::custody::{publish, receive, seen_down};
 use crate::client::Client;
-use crate::node::{Node, linked};
+use crate::node::{Node, linked, routed};
 use crate::site::Site;
 use crate::time::{millis, until};
 
@@ -60,6 +61,8 @@ fn units_are_leaves_once_their_region_has_a_regional_node_and_a_new_one_may_join
         until("it knows only its server", || unit.list("members").len() == 2);
     }
     assert!(!c.log().contains("now links to all nodes"));
+    let second = site.default_mesh_node("second", "regional", &[&c]).started();
+    [&r, &a, &b, &c].into_iter().for_each(|node| linked(&[&second, node]));
 }
 
 #[test]
@@ -126,4 +129,43 @@ fn a_unit_that_is_off_holds_up_the_change_to_leaves_and_the_status_names_it() {
     until("both say why", || topology(&r) == waiting && topology(&a) == waiting);
     b.start();
     becomes("leaves", &[&r, &a, &b]);
+}
+
+#[test]
+fn leaves_keep_their_messages_from_the_loss_of_their_last_regional_node_until_a_new_one() {
+    let site = Site::new();
+    let mut r = server(&site, "auto", &[]);
+    let [a, b] = ["a", "b"].map(|name| site.default_mesh_node(name, "rsu", &[&r]).started());
+    linked(&[&r, &a, &b]);
+    let mut reader = client("reader", &b);
+    reader.subscribe("$share/g/t", AtLeastOnce);
+    routed(&r, "$share/g/t", &b);
+    r.terminate();
+    for unit in [&a, &b] {
+        seen_down("r", unit);
+        assert!(unit.ctl_refuses(["forget-node", "r"]).contains("the last regional node"));
+    }
+    a.ctl(["forget-node", "r", "--force"]);
+    until("the alarm is raised", || a.ctl(["alarms"]).contains("this leaf keeps its messages"));
+    publish(&a, 0..5);
+    let _new = site.default_mesh_node("new", "regional", &[&a]).started();
+    receive(&mut reader, 0..5);
+}
+
+#[test]
+fn a_worker_at_a_leaf_gets_the_work_of_another_region() {
+    let site = Site::new();
+    let r = server(&site, "auto", &[]);
+    let far = site.default_mesh_node("far", "regional", &[&r]);
+    let far = far.with(["node.region=far", "settings.issuers=r"]).started();
+    let a = unit(&site, "a", &[&r]);
+    [&a, &far].into_iter().for_each(|node| linked(&[&r, node]));
+    r.ctl(["queues", "add", "work", "t"]);
+    for node in [&a, &far] {
+        until("it has the queue", || node.list("queues").len() == 1);
+    }
+    let mut worker = client("worker", &a);
+    worker.subscribe("$queue/work", AtLeastOnce);
+    publish(&far, 0..5);
+    receive(&mut worker, 0..5);
 }

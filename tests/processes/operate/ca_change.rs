@@ -51,7 +51,7 @@ fn units_follow_a_new_ca_although_the_issuer_renews_first_and_one_is_off() {
     shell(&site, "openssl verify -partial_chain -CAfile next/ca.pem first/data/fleet/mesh.pem");
     desk.ctl(["config", "set", "queue.messages_max=777"]);
     off.start();
-    linked(&[&desk, &on, &off]);
+    [&on, &off].into_iter().for_each(|unit| linked(&[&desk, unit]));
     applied(&desk, &[&on, &off]);
 
     // A new host renews a certificate at once.
@@ -68,7 +68,7 @@ fn units_follow_a_new_ca_although_the_issuer_renews_first_and_one_is_off() {
     off.start();
     has_authorities(&site, &off, 1);
     let new = unit(&site, &desk, "rsu-3");
-    linked(&[&desk, &on, &off, &new]);
+    [&on, &off, &new].into_iter().for_each(|unit| linked(&[&desk, unit]));
     applied(&desk, &[&on, &off, &new]);
 }
 

@@ -6,7 +6,7 @@ use verge_mqtt_proto::{QoS, ReasonCode};
 
 use super::desk::{applied, desk, status, unit};
 use crate::client::Client;
-use crate::node::{linked, routed};
+use crate::node::linked;
 use crate::site::Site;
 use crate::time::until;
 
@@ -20,7 +20,6 @@ fn log_level_limits_topic_rules_and_files_need_no_restart_and_reach_a_unit_that_
     let [mut car, mut parked, mut app] = ["car", "parked", "app"].map(Client::v5);
     app.connect(desk.mqtt);
     app.subscribe("t/#", QoS::AtLeastOnce);
-    routed(&one, "t/#", &desk);
     parked.connect(one.mqtt);
     parked.subscribe("t/local", QoS::AtLeastOnce);
     parked.disconnect();

@@ -18,11 +18,11 @@ fn units_behind_nat_enrol_and_renew_under_traffic_and_survive_being_cut_off() {
     desk.ctl(["config", "set", "fleet.certificate_lifetime=9s", "fleet.rejoin_timeout=8s"]);
     applied(&desk, &[&desk]);
     let [one, two] = ["rsu-1", "rsu-2"].map(|name| unit(&site, &desk, name));
-    linked(&[&desk, &one, &two]);
+    [&one, &two].into_iter().for_each(|unit| linked(&[&desk, unit]));
     let (mut car, mut app) = (Client::v5("car"), Client::v5("app"));
     app.connect(two.mqtt);
     app.subscribe("t", QoS::ExactlyOnce);
-    routed(&one, "t", &two);
+    routed(&desk, "t", &two);
     car.connect(one.mqtt);
     let (first, end) =
         (status(&desk, &one)["certificate_expires_at"].to_string(), now() + millis(11_000));
@@ -102,7 +102,6 @@ fn a_unit_that_was_off_past_its_expiry_serves_locally_until_the_desk_lets_it_bac
     let (mut car, mut app) = (Client::v5("car"), Client::v5("app"));
     app.connect(desk.mqtt);
     app.subscribe("t", QoS::AtLeastOnce);
-    routed(&unit, "t", &desk);
     unit.terminate();
     fs::remove_file(site.path("rsu-1.token")).unwrap();
     pause(millis(7_000));

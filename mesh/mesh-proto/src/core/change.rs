@@ -21,7 +21,7 @@ use crate::leaves::stored::{Shape, StoredTopology};
 use crate::limits::{CHANGE_BACKLOG_MAX, MEMBERS_HEARD_WITHIN};
 use crate::output::LinkKind;
 use crate::regions::BEYOND;
-use crate::wire::{Reach, TopologyFrame};
+use crate::wire::{Mode, Reach, TopologyFrame};
 
 #[derive(Debug, Default)]
 pub(super) struct Change {
@@ -69,6 +69,9 @@ impl MeshCore {
         let stored = self.leaves.as_ref()?.topology.stored;
         let is_away = |node: &NodeKey| *node != self.own.key() && !self.answers(*node);
         let away = match self.is_own_leaf() {
+            true if self.servers().next().is_none() && !stored.lacks_routes => {
+                return Some(Obstacle::NoServer);
+            }
             true => self.servers().next().filter(|_| self.detour().is_none()),
             // A subscription at a peer that is away would need this unit's backfill.
             false => self.membership.candidates().into_iter().map(|it| it.node).find(is_away),
@@ -148,7 +151,7 @@ impl MeshCore {
     pub fn change(&mut self, now: Now) {
         match self.is_own_leaf() {
             true => self.become_peer(now),
-            false => self.become_leaf(true, now),
+            false => self.become_leaf(now),
         }
         self.settle();
     }
@@ -168,7 +171,7 @@ impl MeshCore {
         self.settle();
     }
 
-    /// Whether this unit has been a leaf, and has not had the routes of its region since.
+    /// Whether this unit is a former leaf without the routes of its region, or a new leaf without a server.
     #[doc(hidden)]
     #[must_use]
     pub fn lacks_routes(&self) -> bool {
@@ -179,8 +182,11 @@ impl MeshCore {
     #[doc(hidden)]
     pub fn note_routes_whole(&mut self) {
         if self.lacks_routes() {
-            self.registry.know_all_nodes();
+            if !self.is_own_leaf() {
+                self.registry.know_all_nodes();
+            }
             self.update_stored(|stored| stored.lacks_routes = false);
+            self.review_topology();
             self.settle();
         }
     }
@@ -189,16 +195,17 @@ impl MeshCore {
         self.leaves.as_ref().is_some_and(|leaves| leaves.change.is_sealed)
     }
 
-    /// `has_all_users`: it has had all settings of its servers.
-    pub(super) fn become_leaf(&mut self, has_all_users: bool, now: Now) {
+    /// A unit that is not new knows its servers, and has had all their settings.
+    pub(super) fn become_leaf(&mut self, now: Now) {
+        let is_new = matches!(self.mode(), Mode::New { .. });
         self.update_stored(|stored| {
-            let version = stored.version + 1;
-            *stored = StoredTopology { shape: Shape::Leaf, version, ..StoredTopology::default() };
+            let (shape, version) = (Shape::Leaf, stored.version + 1);
+            *stored = StoredTopology { shape, version, lacks_routes: is_new, ..<_>::default() };
         });
         self.registry.know_few_nodes();
         self.take_shape(now);
         self.wills.keep_only_of(self.own.key());
-        self.settings.begin_fetching(has_all_users, &mut self.fx);
+        self.settings.begin_fetching(!is_new, &mut self.fx);
         self.drop_strangers(now.mono);
     }
 

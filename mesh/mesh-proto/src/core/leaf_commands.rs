@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use verge_model::{Class, Incarnation, Millis, NodeKey, Now};
+use verge_model::{Class, Incarnation, Millis, NodeKey, Now, Role};
 
 use super::MeshCore;
 use super::leaves::Leaves;
@@ -58,6 +58,19 @@ impl MeshCore {
     #[doc(hidden)]
     pub fn servers(&self) -> impl Iterator<Item = NodeKey> {
         self.membership.servers()
+    }
+
+    /// Whether a member is the only regional node of a region with leaves.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_last_server(&self, node: NodeKey) -> bool {
+        let Some(server) = self.info(node).filter(|it| it.role == Role::Regional) else {
+            return false;
+        };
+        let near =
+            || self.membership.infos().chain([&self.own]).filter(|it| it.region == server.region);
+        near().filter(|it| it.role == Role::Regional).count() == 1
+            && near().any(|it| self.is_leaf(it.key()))
     }
 
     /// What a node of this region wants.

@@ -121,10 +121,14 @@ impl MeshCore {
         if self.serves_leaves() {
             let all = self.membership.infos().map(NodeInfo::key);
             self.list(peer, all.filter(|node| self.is_listed_to(*node, peer)).collect());
-        } else if self.mode().invites() && !self.is_own_server(peer) {
+        } else if self.mode().invites() {
             // It may have joined here, and SWIM does not tell it of the servers.
             let servers = self.membership.infos().filter(|info| info.role == Role::Regional);
-            self.list(peer, servers.map(NodeInfo::key).collect());
+            self.list(peer, servers.map(NodeInfo::key).filter(|it| *it != peer).collect());
+        }
+        if self.is_own_leaf() && self.is_own_server(peer) && self.take_first_server() {
+            let neighbours = Vec::from_iter(self.linked_neighbours());
+            neighbours.into_iter().for_each(|to| self.list(to, vec![peer]));
         }
         self.note_link_state(peer, Reach::Linked);
         self.neighbours_link_up(peer);
@@ -230,10 +234,15 @@ impl MeshCore {
         self.review_topology();
     }
 
-    /// Takes any peer's word on the regional nodes, as long as this node knows none.
+    /// Whether this leaf has been without any server until now. Its neighbours may know none either.
+    fn take_first_server(&mut self) -> bool {
+        self.leaves.as_mut().is_some_and(|leaves| std::mem::take(&mut leaves.topology.is_orphan))
+    }
+
+    /// Takes any peer's word on the regional nodes, as long as this node knows none of its region.
     fn take_first_servers(&mut self, listings: Vec<Listing>, now: Millis) {
         let is_regional = |info: &NodeInfo| info.role == Role::Regional;
-        if self.membership.infos().any(is_regional) {
+        if self.servers().next().is_some() {
             return;
         }
         for listing in listings.into_iter().take(ROSTER_LISTINGS_MAX) {
@@ -340,7 +349,10 @@ impl MeshCore {
                 of.role != Role::Rsu || !self.membership.is_leaf(node) && of.region == to.region
             }
             false => {
-                to.serves_clients() && self.membership.is_leaf(node) && of.region == self.own.region
+                // A cloud tier that takes no calls must dial the leaves.
+                (to.serves_clients() || to.dials_only)
+                    && self.membership.is_leaf(node)
+                    && of.region == self.own.region
             }
         }
     }

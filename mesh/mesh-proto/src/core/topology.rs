@@ -48,6 +48,8 @@ pub(super) struct Topology {
     pub(super) wants_change: bool,
     /// Whether it would know of its region's servers.
     has_heard: bool,
+    /// Whether this leaf has had no server among its members since it last linked to one.
+    pub(super) is_orphan: bool,
     /// What this node has greeted with on links that are not established yet.
     greetings: BTreeMap<(NodeKey, LinkKind), Mode>,
     /// At a server, the units that have changed, and have yet to say their version.
@@ -77,6 +79,7 @@ impl Topology {
             verdicts,
             wants_change: false,
             has_heard: stored.is_leaf(),
+            is_orphan: false,
             greetings,
             unversioned,
             spare_links_end: None,
@@ -118,7 +121,9 @@ impl MeshCore {
         let is_away = |unit: &&NodeKey| !self.membership.is_up(**unit);
         let obstacle = match self.own.role {
             Role::Rsu if topology.wants_change => self.change_obstacle(),
-            Role::Rsu if self.is_own_leaf() => None,
+            Role::Rsu if self.is_own_leaf() => {
+                self.servers().next().is_none().then_some(Obstacle::NoServer)
+            }
             Role::Rsu => self.obstacle_to_leaf(),
             Role::Regional | Role::Cloud => {
                 topology.obstacle.or(peers.iter().find(is_away).copied().map(Obstacle::Away))
@@ -185,7 +190,7 @@ impl MeshCore {
             return;
         };
         if topology.stored.shape == Shape::New && theirs.invites() {
-            self.become_leaf(false, now);
+            self.become_leaf(now);
         } else if topology.stored.shape == Shape::New {
             topology.stored.shape = Shape::Peer;
             topology.stored.store(&mut self.fx.batch);
@@ -387,7 +392,11 @@ impl MeshCore {
             Role::Rsu => self.obstacle_to_leaf().is_none(),
             Role::Regional | Role::Cloud => false,
         };
-        self.leaves.iter_mut().for_each(|leaves| leaves.topology.wants_change = wants_change);
+        let is_orphan = own.is_leaf && self.servers().next().is_none();
+        if let Some(leaves) = &mut self.leaves {
+            leaves.topology.wants_change = wants_change;
+            leaves.topology.is_orphan |= is_orphan;
+        }
         if is_news && own.is_regional {
             let is_own_unit = |it: &&NodeInfo| it.role == Role::Rsu && it.region == self.own.region;
             let units = self.greeted.values().filter(is_own_unit).map(NodeInfo::key);
@@ -395,11 +404,13 @@ impl MeshCore {
         }
     }
 
+    /// Only a server can tell a leaf all routes, so one that has lost its last server waits for another.
     fn wants_to_be_peer(&self) -> bool {
         self.leaves.as_ref().map(|leaves| &leaves.topology).is_some_and(|topology| {
+            let is_new = topology.stored.lacks_routes && topology.has_heard;
             topology.chosen == Stance::Full
                 || topology.verdicts.values().any(|verdict| *verdict == Verdict::Full)
-                || topology.has_heard && self.membership.servers().next().is_none()
+                || is_new && self.membership.servers().next().is_none()
         })
     }
 

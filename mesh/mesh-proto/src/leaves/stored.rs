@@ -24,9 +24,9 @@ pub struct StoredTopology {
     pub(crate) version: u64,
     /// It has been a member under an earlier release, and no leaf since.
     pub(crate) is_upgraded: bool,
-    /// It has been a leaf, and has not had the region's routes since.
+    /// It has been a leaf, and has not had the region's routes since; or it is a new leaf that knows no server.
     pub(crate) lacks_routes: bool,
-    /// The same for users and their rules.
+    /// It has been a leaf, and has not had all users and their rules since.
     pub(crate) lacks_users: bool,
 }
 
@@ -53,7 +53,7 @@ impl StoredTopology {
         self.shape == Shape::Leaf
     }
 
-    /// Whether it has stopped on its way from leaf to peer.
+    /// Whether it has stopped without a path for its messages.
     #[must_use]
     pub fn is_changing(&self) -> bool {
         self.lacks_routes

@@ -7,6 +7,7 @@ use verge_model::{Millis, NodeKey, Role};
 
 use super::dialer::{Target, Waits};
 use super::{Member, Membership};
+use crate::config::NodeInfo;
 use crate::effects::{Effects, LinkState};
 use crate::limits::{
     DIAL_COURTESY, DIALLERS_APART, DIALLERS_AT_ONCE, JOIN_REPORT_PERIOD, NEWCOMER_FOR,
@@ -29,7 +30,7 @@ impl Membership {
         if member.vicinity.is_neighbour() {
             return self.want_neighbour(node, now, fx);
         }
-        if !member.is_dialled() || !self.is_peer(member) {
+        if !member.is_dialled_by(&self.own) || !self.is_peer(member) {
             return;
         }
         let first = self.own.dials_only || self.roster.is_leaf || self.own.node_id < member.node_id;
@@ -69,7 +70,7 @@ impl Membership {
         for (node, member) in &self.members {
             match fx.is_direct(*node, LinkKind::Fast) {
                 true => linked += 1,
-                false => lacking += u32::from(member.up && member.is_dialled()),
+                false => lacking += u32::from(member.up && member.is_dialled_by(&self.own)),
             }
         }
         let others = u32::try_from(linked.saturating_sub(DIALLERS_AT_ONCE)).unwrap_or(u32::MAX);
@@ -126,7 +127,7 @@ impl Membership {
         let target = Target::Member(node, kind);
         let is_wanted = |member: &&Member| match member.vicinity.is_neighbour() {
             true => kind == LinkKind::Fast || fx.established(node, LinkKind::Fast),
-            false => !member.is_leaf && self.is_peer(member),
+            false => (!member.is_leaf || self.own.dials_only) && self.is_peer(member),
         };
         let Some(member) = self.members.get(&node).filter(|_| !self.left).filter(is_wanted) else {
             self.dialer.drop_target(target);
@@ -177,8 +178,9 @@ impl Membership {
 }
 
 impl Member {
-    fn is_dialled(&self) -> bool {
-        !self.is_leaf && self.info.as_ref().is_none_or(|info| !info.dials_only)
+    /// A leaf dials, unless the other node takes no calls.
+    fn is_dialled_by(&self, own: &NodeInfo) -> bool {
+        (!self.is_leaf || own.dials_only) && self.info.as_ref().is_none_or(|info| !info.dials_only)
     }
 
     /// Whether it is a roadside unit, or may be.

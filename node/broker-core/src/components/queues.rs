@@ -144,6 +144,9 @@ impl Component for WorkQueues {
     }
 
     fn handle_link_up(&mut self, peer: Peer, cx: &mut Context<'_>) {
+        if cx.core.own().role == Role::Regional {
+            self.targets_due = cx.now.mono;
+        }
         self.call(cx, |queues, io| queues.handle_link_up(peer.node, io));
     }
 
@@ -171,6 +174,9 @@ impl Component for WorkQueues {
         if self.targets_due <= cx.now.mono && work.is_on() {
             self.targets_due = cx.now.mono + TARGETS_PERIOD;
             self.queues.set_targets(targets(cx.core, self.drain), self.drain.is_some());
+            if cx.core.own().role == Role::Regional {
+                note_leaves(cx.core, &mut self.queues);
+            }
         }
         self.due = self.call(cx, Queues::step).unwrap_or(NEVER);
         work.is_holding.store(!self.queues.is_empty(), Ordering::Relaxed);
@@ -208,6 +214,13 @@ fn targets(core: &MeshCore, drain: Option<bool>) -> Vec<NodeKey> {
         takes.then(|| ((!is_regional, !is_near, info.key().0 ^ own.key().0), info.key()))
     });
     std::collections::BTreeMap::from_iter(ranked).into_values().collect()
+}
+
+fn note_leaves(core: &MeshCore, queues: &mut Queues) {
+    let infos = Vec::from_iter(core.members().into_iter().filter_map(|member| member.info));
+    let far = infos.iter().filter(|it| it.role == Role::Regional && it.region != core.own().region);
+    let leaves = infos.iter().map(|it| it.key()).filter(|node| core.is_leaf(*node));
+    queues.set_leaves(leaves.collect(), far.map(|it| it.key()).collect());
 }
 
 fn enter(shared: &NodeShared, entry: Entry, class: Class, bytes: u32) {

@@ -61,8 +61,7 @@ impl Hub {
     #[must_use]
     pub fn awaiting_routes(mut self) -> Self {
         let is_leaf = self.shared.leaves.is_leaf();
-        let is_new =
-            if is_leaf { self.core.servers().next().is_none() } else { self.core.is_joining() };
+        let is_new = !is_leaf && self.core.is_joining();
         if is_new || self.core.lacks_routes() || self.shared.unrouted.messages() > 0 {
             self.shared.unrouted.await_routes();
             if is_leaf || self.core.lacks_routes() {

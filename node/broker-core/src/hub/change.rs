@@ -137,7 +137,7 @@ impl Hub {
 
     fn may_begin_change(&mut self, now: Millis) -> bool {
         let is_leaf = self.shared.leaves.is_leaf();
-        // A leaf without a server never ends its routing.
+        // A new leaf without a server never ends its routing.
         let is_free = self.change.stage == Stage::Steady
             || is_leaf
                 && self.change.stage == Stage::Routing
@@ -168,7 +168,7 @@ impl Hub {
                 // Only a server has the routes of leaves that are off.
                 let may_fetch = !has_server || is_linked;
                 let is_routed = match is_leaf {
-                    true => has_server,
+                    true => has_server || !self.core.lacks_routes(),
                     false => !self.core.lacks_routes() || self.review_routes(may_fetch, now),
                 };
                 is_routed.then(|| {

@@ -112,6 +112,12 @@ impl NodeShared {
         self.set_leaf(stored.is_leaf());
     }
 
+    /// Whether this unit is a leaf now.
+    #[doc(hidden)]
+    pub fn is_leaf(&self) -> bool {
+        self.leaves.is_leaf()
+    }
+
     pub(crate) fn set_leaf(&self, is_leaf: bool) {
         if self.leaves.is_leaf.swap(is_leaf, Ordering::AcqRel) != is_leaf {
             self.router.send_all_upward(is_leaf);

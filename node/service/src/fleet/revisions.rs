@@ -242,7 +242,7 @@ impl History {
 
 /// Whether a key changes without a restart. Only new links show that other mesh certificates work.
 pub(super) fn is_live(key: &str) -> bool {
-    verge_config::is_reloaded(key) && !key.starts_with("mesh.")
+    verge_config::is_reloaded(key) && (key == "mesh.topology" || !key.starts_with("mesh."))
 }
 
 #[cfg(test)]

@@ -95,7 +95,14 @@ impl Admin {
         }
         let region = &self.node.region;
         let is_abroad = |it: &MemberView| it.serves_clients() && it.region.as_ref() != Some(region);
-        if !self.has_regional(region) && self.mesh.load().members.iter().any(is_abroad) {
+        if !self.has_regional(region) && self.shared.is_leaf() {
+            raised.push(Alarm::new(
+                "region",
+                format!(
+                    "{region:?} has no regional node, so this leaf keeps its messages: add one"
+                ),
+            ));
+        } else if !self.has_regional(region) && self.mesh.load().members.iter().any(is_abroad) {
             raised.push(Alarm::new(
                 "region",
                 format!("{region:?} has no regional node, so no message enters or leaves it"),

@@ -154,6 +154,15 @@ impl Moves {
         }
     }
 
+    /// The segment that a QoS 2 message was pulled from while another was unheard.
+    pub(super) fn pulled_from(&self, name: MessageId) -> Option<Claim> {
+        if let Origin::Segment { log, .. } = self.doubt.origins.get(&name)? {
+            Some(*log)
+        } else {
+            None
+        }
+    }
+
     /// Messages that were routed before the session arrived can no longer be told from new ones.
     pub(crate) fn forget_arrival(&mut self) {
         self.segments.values_mut().for_each(|segment| segment.state.apply(SegmentEvent::Conflicts));

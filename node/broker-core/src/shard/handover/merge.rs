@@ -19,6 +19,7 @@ use crate::shard::api::{Delivery, SessionNo, StreamNo};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::shared_group::share_of;
 use crate::shard::handover::reorder::{Place, is_in_line};
+use crate::shard::session::outbound::sender_of;
 use crate::shard::session::{Session, order_of};
 use crate::shard::turn::Effect;
 use crate::shared::NodeShared;
@@ -91,8 +92,10 @@ impl Shard {
                 return Ok(Some(Settled::HadAlready));
             }
             let free = |(id, _): &(PacketId, _)| session.outbound.inflight(*id).is_none();
-            let Some((id, _)) = inflight.filter(free) else { return Ok(Some(Settled::HadAlready)) };
-            if let Some(copy) = session.outbound.take_queued(name) {
+            let Some(sent) = inflight.filter(free) else { return Ok(Some(Settled::HadAlready)) };
+            let ((id, _), queued) = (sent, session.outbound.take_queued(name));
+            let copy = queued.or_else(|| take_unseen(session, name, (log, sent), self.config.node));
+            if let Some(copy) = copy {
                 // What the client may have seen under the source's packet id goes on under that
                 // id; the copy that was not sent yet gives way to it.
                 self.shared.ledger.settle(Settled::HadAlready, copy.message.class, 1);
@@ -245,6 +248,26 @@ impl Shard {
         debts::delete(no, &copy, &mut self.turn.batch);
         true
     }
+}
+
+/// Takes out the copy of a QoS 2 message that is in doubt, and that an earlier owner has sent than the one whose
+/// packet id `log` brings. The later owner sent it only because it was routed after the client had left the
+/// earlier one, so the client can have it only under the later id.
+fn take_unseen(
+    session: &mut Session,
+    name: MessageId,
+    (log, (id, state)): (Claim, (PacketId, InflightState)),
+    here: NodeKey,
+) -> Option<Entry> {
+    let (_, known) = session.outbound.to_publish_again().find(|(other, _)| *other == name)?;
+    let first = session.moving.pulled_from(name)?;
+    let is_later = state == InflightState::Released
+        || sender_of(id, log.epoch) > sender_of(known, first.epoch);
+    if !is_later || !session.moving.doubts(&session.outbound.inflight(known)?.entry, here) {
+        return None;
+    }
+    session.outbound.release_unsent(known, name)?;
+    session.outbound.handle_pubcomp(known)
 }
 
 /// Whether an earlier message of the same line is queued behind this place. [`put_behind`] moves messages

@@ -4,6 +4,7 @@
 use std::ops::{Deref, DerefMut};
 
 use verge_model::{Epoch, Millis};
+use verge_mqtt_proto::PacketId;
 use verge_mqtt_proto::session::{Hold, Outbound, OutboundLimits};
 
 /// The outbound half of a session. To be read as an [`Outbound`], which is empty if nothing is owed.
@@ -32,6 +33,13 @@ const LATER: u16 = 4_099;
 /// Where the ids of the owner with this epoch begin in their band.
 fn place_of(epoch: Epoch) -> u16 {
     ((epoch / BANDS) as u16).wrapping_mul(LATER)
+}
+
+/// The epoch of the owner that has given a packet id, which the segment of the epoch `segment` holds: the
+/// latest with that band.
+pub(in crate::shard) fn sender_of(id: PacketId, segment: Epoch) -> Epoch {
+    let band = Epoch::from(id.get()) * BANDS / (Epoch::from(u16::MAX) + 1);
+    segment.saturating_sub((segment % BANDS + BANDS - band) % BANDS)
 }
 
 /// What a session has that owes nothing.
@@ -189,5 +197,12 @@ mod tests {
         assert_eq!(format!("{:?}", &*owed), format!("{made:?}"));
         owed.disconnected();
         assert!(owed.outbound.is_none(), "nothing is owed");
+    }
+
+    #[test]
+    fn a_packet_id_names_the_latest_owner_with_its_band() {
+        let senders =
+            [1, 16_385, 32_852, 59_248].map(|id| sender_of(PacketId::new(id).unwrap(), 6));
+        assert_eq!(senders, [4, 5, 6, 3]);
     }
 }
