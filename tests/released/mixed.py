@@ -93,6 +93,9 @@ class Member(Node):
 
     def peers_in_step(self):
         """The names of the peers that are alive, have both links and no lag."""
+        topology = self.api("/api/v1/status").get("topology") or {}
+        # A leaf is sent no routes.
+        in_step = (0, None) if topology.get("name") == "leaves" else (0,)
         return {
             it["node_id"]
             for it in self.items("members")
@@ -100,7 +103,8 @@ class Member(Node):
             and it["state"] == "alive"
             and not it.get("draining")
             and len(it["links"]) == 2
-            and it["lag"]["route_operations"] == it["lag"]["registry_entries"] == 0
+            and it["lag"]["route_operations"] in in_step
+            and it["lag"]["registry_entries"] == 0
         }
 
 
