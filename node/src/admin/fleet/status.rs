@@ -95,17 +95,14 @@ impl Admin {
         }
         let region = &self.node.region;
         let is_abroad = |it: &MemberView| it.serves_clients() && it.region.as_ref() != Some(region);
-        if !self.has_regional(region) && self.shared.is_leaf() {
+        let is_leaf = self.shared.is_leaf();
+        if !self.has_regional(region) && (is_leaf || self.mesh.load().members.iter().any(is_abroad))
+        {
+            let kept =
+                if is_leaf { "; this leaf keeps its messages until there is one" } else { "" };
             raised.push(Alarm::new(
                 "region",
-                format!(
-                    "{region:?} has no regional node, so this leaf keeps its messages: add one"
-                ),
-            ));
-        } else if !self.has_regional(region) && self.mesh.load().members.iter().any(is_abroad) {
-            raised.push(Alarm::new(
-                "region",
-                format!("{region:?} has no regional node, so no message enters or leaves it"),
+                format!("{region:?} has no regional node, so no message enters or leaves it{kept}"),
             ));
         }
         let mut own = of.status(&self.listeners.expiries(), raised);
