@@ -105,11 +105,12 @@ export async function getMetrics(node, signal) {
  * The items of all pages of a list.
  * @param {string} path
  * @param {AbortSignal} signal
+ * @param {Query} [query]
  */
-export async function getAll(path, signal) {
+export async function getAll(path, signal, query = {}) {
   const all = [];
   for (let page = 1; ; page++) {
-    const { items, total } = await get(path, { page, limit: PAGE_ENTRIES_MAX }, signal);
+    const { items, total } = await get(path, { ...query, page, limit: PAGE_ENTRIES_MAX }, signal);
     all.push(...items);
     if (page * PAGE_ENTRIES_MAX >= total) return all;
   }

@@ -2,6 +2,7 @@
 
 import { getAll } from './api.js';
 import { problemsOf } from './mesh.js';
+import { isLargeMesh, onAskAll, paced } from './pace.js';
 import { poll } from './poll.js';
 import { errorSlot } from './ui/widgets.js';
 
@@ -9,6 +10,9 @@ import { errorSlot } from './ui/widgets.js';
 /** @import { MeshNode } from './types.js' */
 
 const POLL_MS = 10_000;
+
+/** @type {Map<string, { at: number, items: unknown[] }>} In a large mesh, pages share answers. */
+const answers = new Map();
 
 /**
  * Calls `show` after every poll, and returns the place where errors appear.
@@ -61,6 +65,20 @@ export function troublesOf(node, absent, alarms) {
  */
 function watch(signal, path, show) {
   const errors = errorSlot(signal);
-  poll(signal, POLL_MS, () => errors.attempt(async () => show(await getAll(path, signal))));
+
+  async function load() {
+    let answer = answers.get(path);
+    if (!answer || !isLargeMesh() || Math.abs(Date.now() - answer.at) >= paced(POLL_MS)) {
+      answer = { items: await getAll(path, signal), at: Date.now() };
+      answers.set(path, answer);
+    }
+    show(/** @type {T[]} */ (answer.items));
+  }
+
+  const reload = poll(signal, POLL_MS, () => errors.attempt(load));
+  onAskAll(signal, () => {
+    answers.clear();
+    reload();
+  });
   return errors.element;
 }

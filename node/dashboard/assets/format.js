@@ -6,6 +6,8 @@ export const NONE = '–';
 /** @type {Record<string, string>} */
 export const NODE_ROLES = { rsu: 'Roadside', regional: 'Regional', cloud: 'Cloud' };
 
+const NAMES_SHOWN = 8;
+
 const whole = new Intl.NumberFormat('en', { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 3 });
 
@@ -33,6 +35,15 @@ export function rate(value) {
  */
 export function plural(value, noun) {
   return `${count(value)} ${noun}${value === 1 ? '' : 's'}`;
+}
+
+/**
+ * The first few of any number of names.
+ * @param {string[]} names
+ */
+export function someOf(names) {
+  const more = names.length - NAMES_SHOWN;
+  return names.slice(0, NAMES_SHOWN).join(', ') + (more > 0 ? ` and ${count(more)} more` : '');
 }
 
 /** @param {number} value */

@@ -2,6 +2,7 @@
 
 import { get } from './api.js';
 import { byName, messageOf, plural } from './format.js';
+import { isLargeMesh, onAskAll, paced, setMeshSize } from './pace.js';
 import { poll } from './poll.js';
 
 /** @import { Arrival, Counts, Link, MeshNode, Overview, Status, Traffic } from './types.js' */
@@ -25,6 +26,8 @@ import { poll } from './poll.js';
 const HISTORY_MS = 60_000;
 const LIVE_MS = 2000;
 const BACKGROUND_MS = 10_000;
+/** For how long a node serves the same overview: `FRESH` in overview.rs. */
+const FRESH_MS = { base: 900, perNode: 15 };
 const HANDOVERS_KEPT = 50;
 const LINK_STATES = ['up', 'relayed', 'down'];
 const ROLE_ORDER = ['cloud', 'regional', 'rsu', null];
@@ -53,19 +56,27 @@ let pollNow = () => {};
  */
 export function startMesh(signal) {
   mesh = emptyMesh();
-  pollNow = poll(
-    signal,
-    () => (isWatchedLive() ? LIVE_MS : BACKGROUND_MS),
-    async () => {
-      try {
-        mesh = advance(mesh, await get('overview', { scope: 'mesh' }, signal));
-      } catch (error) {
-        if (signal.aborted) return;
-        mesh = { ...mesh, newHandovers: [], error: messageOf(error) };
-      }
-      for (const watcher of watchers) watcher.show(mesh);
-    },
-  );
+  pollNow = poll(signal, interval, async () => {
+    try {
+      mesh = advance(mesh, await get('overview', { scope: 'mesh' }, signal));
+      setMeshSize(mesh.nodes.length);
+    } catch (error) {
+      if (signal.aborted) return;
+      mesh = { ...mesh, newHandovers: [], error: messageOf(error) };
+    }
+    for (const watcher of watchers) watcher.show(mesh);
+  });
+  onAskAll(signal, pollNow);
+}
+
+/** The time between polls while a page shows live figures. */
+export function liveInterval() {
+  return isLargeMesh() ? FRESH_MS.base + FRESH_MS.perNode * mesh.nodes.length : LIVE_MS;
+}
+
+/** The longest time between polls. */
+export function backgroundInterval() {
+  return paced(BACKGROUND_MS);
 }
 
 /** Polls at once, after a change to a node. */
@@ -130,6 +141,11 @@ export function absentOf(nodes) {
 /** @param {Arrival} move */
 export function keyOfMove(move) {
   return JSON.stringify([move.client, move.to, move.began_at]);
+}
+
+function interval() {
+  if (mesh.error) return isWatchedLive() ? LIVE_MS : BACKGROUND_MS;
+  return isWatchedLive() ? liveInterval() : backgroundInterval();
 }
 
 function isWatchedLive() {

@@ -3,7 +3,7 @@
 /**
  * Runs `task` now, and again `interval` milliseconds after each run ends. Runs never overlap.
  * @param {AbortSignal} signal
- * @param {number | (() => number)} interval
+ * @param {number | (() => number)} interval A function is asked again when its time is over.
  * @param {() => Promise<void>} task Reports its own errors.
  * @returns {() => void} Starts the next run without waiting for its time.
  */
@@ -11,6 +11,13 @@ export function poll(signal, interval, task) {
   let timer = 0;
   let isRunning = false;
   let isWanted = false;
+
+  /** @param {number} waited */
+  function wait(waited) {
+    const due = typeof interval === 'number' ? interval : interval();
+    if (waited >= due) run();
+    else timer = setTimeout(() => wait(due), due - waited);
+  }
 
   async function run() {
     clearTimeout(timer);
@@ -22,8 +29,8 @@ export function poll(signal, interval, task) {
       await task();
     } finally {
       isRunning = false;
-      const wait = typeof interval === 'number' ? interval : interval();
-      timer = setTimeout(run, isWanted ? 0 : wait);
+      if (isWanted) timer = setTimeout(run, 0);
+      else wait(0);
     }
   }
 

@@ -2,9 +2,10 @@
 
 import { hasCredentials, may } from './api.js';
 import { fill, h, patch } from './dom.js';
-import { count, plural } from './format.js';
+import { count, duration, plural } from './format.js';
 import { currentRoute, href } from './links.js';
-import { watchMesh } from './mesh.js';
+import { backgroundInterval, watchMesh } from './mesh.js';
+import { askAllNow, isLargeMesh } from './pace.js';
 import { ROUTES } from './routes.js';
 import { toggleTheme } from './theme.js';
 import { closeDialogs, toasts } from './ui/dialog.js';
@@ -84,6 +85,7 @@ export function showShell(caller, signal, leave) {
         menuButton,
         searchForm(signal),
         health,
+        askAllButton(signal),
         iconButton('contrast', 'Switch between light and dark', toggleTheme),
         h('div', { class: 'caller' }, h('bdi', {}, caller.name), h('small', {}, caller.role)),
         hasCredentials() && iconButton('leave', 'Sign out', leave),
@@ -167,6 +169,21 @@ function searchForm(signal) {
     text,
     h('kbd', { 'aria-hidden': 'true' }, '/'),
   );
+}
+
+/**
+ * Shown in a large mesh, whose polls are rare.
+ * @param {AbortSignal} signal
+ */
+function askAllButton(signal) {
+  const element = iconButton('refresh', 'Ask all nodes now', askAllNow);
+  element.hidden = true;
+  watchMesh(signal, () => {
+    element.hidden = !isLargeMesh();
+    const age = duration(backgroundInterval() / 1000);
+    element.title = `Ask all nodes now. Figures can be ${age} old.`;
+  });
+  return element;
 }
 
 /** @param {AbortSignal} signal */

@@ -58,6 +58,7 @@ export function clientPage(page) {
   const reload = detailPage(page, {
     read: () => find(id, signal),
     pollMs: POLL_MS,
+    asksAll: true,
     name: id,
     state: (it) =>
       it.client ? badge('good', 'connected') : badge('muted', it.session ? 'offline' : 'not found'),

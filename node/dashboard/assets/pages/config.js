@@ -3,7 +3,7 @@
 import { get } from '../api.js';
 import { fill, h, patch } from '../dom.js';
 import { watchFleet } from '../fleet.js';
-import { NONE, count, dateTime, plural } from '../format.js';
+import { NONE, count, dateTime, plural, someOf } from '../format.js';
 import { href } from '../links.js';
 import { poll } from '../poll.js';
 import { changeDialog } from '../ui/dialog.js';
@@ -146,7 +146,7 @@ function figures({ revision, values, rollout }, nodes) {
     stat('Revision', count(revision), plural(values.length, 'value')),
     stat('In force at', count(current?.length), all, to('')),
     stat('Waiting', count(inState('waiting')?.length), 'for their turn', to('waiting')),
-    stat('Restarting', count(rollout.restarting.length), rollout.restarting.join(', ') || 'none'),
+    stat('Restarting', count(rollout.restarting.length), someOf(rollout.restarting) || 'none'),
     stat('Restarted', count(rollout.restarted), 'in the last rollout'),
     stat('Failed', count(failed), failed ? 'keep an earlier revision' : 'none', {
       ...to('failed'),

@@ -45,6 +45,7 @@ export function filePage(page) {
   const reload = detailPage(page, {
     /** @returns {Promise<MeshFile>} */
     read: () => get(`files/${segment(params.get('sha256') ?? '')}`, {}, signal),
+    asksAll: true,
     missing: 'No file has this SHA-256.',
     name: 'File',
     title: (it) => it.name,

@@ -21,6 +21,7 @@ export function filesPage(page) {
     label: 'Files',
     path: 'files',
     pollMs: POLL_MS,
+    asksAll: true,
     key: (/** @type {MeshFile} */ it) => it.sha256,
     empty: 'There are no files. Nodes cache files, such as over-the-air updates, near the vehicles.',
     columns: [

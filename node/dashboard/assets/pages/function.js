@@ -4,7 +4,7 @@ import { get, may, scopeOf, segment } from '../api.js';
 import { fill, h, patch } from '../dom.js';
 import { byName, bytes, dateTime } from '../format.js';
 import { href, nodeLink } from '../links.js';
-import { poll } from '../poll.js';
+import { pacedPoll } from '../pace.js';
 import { button, nodeSelect } from '../ui/forms.js';
 import { MESH_ROWS_MAX } from '../ui/list.js';
 import { localTable, numberColumn } from '../ui/table.js';
@@ -104,7 +104,7 @@ function showFunction(root, name, signal) {
     edited = version;
   }
 
-  const reload = poll(signal, POLL_MS, () => errors.attempt(load));
+  const reload = pacedPoll(signal, POLL_MS, () => errors.attempt(load));
   fill(
     root,
     heading(h('bdi', { class: 'name' }, name), lead, actions),
@@ -140,9 +140,10 @@ function logCard(name, signal) {
   }
 
   node.setAttribute('aria-label', 'Node of the log');
+  const asksAll = () => !node.value;
   node.addEventListener(
     'change',
-    poll(signal, POLL_MS, () => errors.attempt(load)),
+    pacedPoll(signal, POLL_MS, () => errors.attempt(load), asksAll),
   );
   return card('Log', [errors.element, gaps, view.element], node);
 }

@@ -1,10 +1,10 @@
 // WebAssembly functions, with their counts summed over the mesh.
 
-import { call, get, may, scopeOf, segment } from '../api.js';
+import { call, get, getAll, may, scopeOf, segment } from '../api.js';
 import { fill, h, patch } from '../dom.js';
 import { byName, count, plural } from '../format.js';
 import { href } from '../links.js';
-import { poll } from '../poll.js';
+import { pacedPoll } from '../pace.js';
 import { changeDialog } from '../ui/dialog.js';
 import { MESH_ROWS_MAX } from '../ui/list.js';
 import { localTable, numberColumn } from '../ui/table.js';
@@ -37,6 +37,7 @@ export const COUNTERS = /** @type {const} */ ([
 export function functionsPage({ root, signal }) {
   const errors = errorSlot(signal);
   const gaps = h('div', { class: 'slot' });
+  let isCut = false;
   const view = localTable({
     label: 'Functions',
     key: (/** @type {FunctionAtNode[]} */ nodes) => nodes[0].name,
@@ -44,7 +45,7 @@ export function functionsPage({ root, signal }) {
       'There are no functions. A function is a WebAssembly module that nodes call for messages, events or a timer.',
     columns: [
       { title: 'Function', cell: summary },
-      { title: 'State', cell: states },
+      { title: 'State', cell: (nodes) => states(nodes, isCut) },
       numberColumn('Version', (nodes) => nodes[0].version),
       ...COUNTERS.map(([title, key]) =>
         numberColumn(title, (/** @type {FunctionAtNode[]} */ nodes) =>
@@ -66,11 +67,12 @@ export function functionsPage({ root, signal }) {
 
   async function load() {
     const list = await loadFunctions(signal);
+    isCut = list.total > list.items.length;
     view.show([...Map.groupBy(list.items, (it) => it.name).values()]);
     patch(gaps, gapNotices(list));
   }
 
-  const reload = poll(signal, POLL_MS, () => errors.attempt(load));
+  const reload = pacedPoll(signal, POLL_MS, () => errors.attempt(load));
   const deploy =
     may('administrator') &&
     h('a', { class: 'button primary', href: href('function') }, 'Deploy function');
@@ -90,6 +92,13 @@ export function functionsPage({ root, signal }) {
 export async function loadFunctions(signal) {
   /** @type {List<FunctionAtNode>} */
   const list = await get('functions', { ...scopeOf(null), limit: MESH_ROWS_MAX }, signal);
+  if (list.total > list.items.length) {
+    // The list is cut off in the order of names, so whole functions may be missing from it.
+    const listed = new Set(list.items.map((it) => it.name));
+    /** @type {FunctionAtNode[]} */
+    const own = await getAll('functions', signal);
+    list.items.push(...own.filter((it) => !listed.has(it.name)));
+  }
   const time = (/** @type {FunctionAtNode} */ it) => new Date(it.deployed_at).getTime();
   list.items.sort((a, b) => byName(a.name, b.name) || time(b) - time(a) || byName(a.node, b.node));
   return list;
@@ -157,11 +166,15 @@ function triggers({ on, every_ms: everyMs }) {
   return [...on, ...timer].join(', ') || 'called by rules only';
 }
 
-/** @param {FunctionAtNode[]} nodes */
-function states(nodes) {
+/**
+ * @param {FunctionAtNode[]} nodes
+ * @param {boolean} isCut Whether other nodes may be missing.
+ */
+function states(nodes, isCut) {
+  const more = isCut ? ' or more' : '';
   const badges = Object.entries(STATE_TONES).map(([state, tone]) => {
     const { length } = nodes.filter((it) => it.state === state);
-    return length > 0 && badge(tone, `${state} at ${plural(length, 'node')}`);
+    return length > 0 && badge(tone, `${state} at ${plural(length, 'node')}${more}`);
   });
   return h('div', { class: 'summary' }, badges);
 }

@@ -2,9 +2,9 @@
 
 import { get, scopeOf } from '../api.js';
 import { fill, h, patch } from '../dom.js';
-import { bytes, count, sessionState } from '../format.js';
+import { bytes, count, sessionState, someOf } from '../format.js';
 import { clientLink, nodeLink, queueLink, remember } from '../links.js';
-import { poll } from '../poll.js';
+import { pacedPoll } from '../pace.js';
 import { nodeSelect } from '../ui/forms.js';
 import { localTable, numberColumn } from '../ui/table.js';
 import { card, errorSlot, facts, heading, stat, unansweredNotice } from '../ui/widgets.js';
@@ -82,7 +82,7 @@ export function ledgerPage({ root, params, signal }) {
   node.setAttribute('aria-label', 'Node');
   fill(root, heading('Ledger', lead, node), errors.element, books);
 
-  const reload = poll(signal, POLL_MS, () =>
+  const load = () =>
     errors.attempt(async () => {
       /** @type {Ledger} */
       const ledger = await get('ledger', scopeOf(node.value), signal);
@@ -101,8 +101,8 @@ export function ledgerPage({ root, params, signal }) {
       );
       classes.show(Object.entries(ledger.classes).map(([name, it]) => ({ name, ...it })));
       holders.show(ledger.holders.by_messages);
-    }),
-  );
+    });
+  const reload = pacedPoll(signal, POLL_MS, load, () => !node.value);
   node.addEventListener('change', () => {
     remember({ node: node.value });
     books.hidden = true;
@@ -123,7 +123,7 @@ function totals(ledger) {
   const faulty = (ledger.nodes ?? []).filter((it) => it.imbalance).map((it) => it.node_id);
   const isOff = faulty.length > 0 || Boolean(ledger.imbalance);
   const verdict = isOff
-    ? `deliveries are unaccounted for${faulty.length ? ` at ${faulty.join(', ')}` : ''}`
+    ? `deliveries are unaccounted for${faulty.length ? ` at ${someOf(faulty)}` : ''}`
     : 'all are pending or settled';
   return [
     stat('Opened', count(ledger.opened.total), 'deliveries owed'),

@@ -1,6 +1,6 @@
 // One node: its figures, status, what it holds for others, links and log.
 
-import { call, get, getMetrics, may } from '../api.js';
+import { call, get, getAll, getMetrics, may } from '../api.js';
 import { fill, h, patch } from '../dom.js';
 import { alarmsOf, troublesOf, watchFleet } from '../fleet.js';
 import { NONE, dateTime, millis, nodeRole, position } from '../format.js';
@@ -18,7 +18,7 @@ import { heldFacts } from './node-held.js';
 import { logCard } from './node-log.js';
 
 /** @import { Alarm } from '../fleet-types.js' */
-/** @import { List, Member, MeshNode, NodeInfo, Page } from '../types.js' */
+/** @import { Member, MeshNode, NodeInfo, Page } from '../types.js' */
 /** @import { TableSpec } from '../ui/table.js' */
 
 const POLL_MS = 10_000;
@@ -103,14 +103,14 @@ export function nodePage({ root, params, signal }) {
   const reload = poll(signal, POLL_MS, async () => {
     if (!node?.status) return;
     await errors.attempt(async () => {
-      /** @type {[NodeInfo, List<Member>]} */
+      /** @type {[NodeInfo, Member[]]} */
       const [answer, members] = await Promise.all([
         get('node', { node: id }, signal),
-        get('members', { node: id, limit: 1000 }, signal),
+        getAll('members', signal, { node: id }),
       ]);
       info = answer;
       if (node) patch(about, details(node, info));
-      others = members.items.filter((it) => !it.is_self);
+      others = members.filter((it) => !it.is_self);
       peers.show(others);
     });
     await heldErrors.attempt(async () =>

@@ -44,6 +44,7 @@ export function queuePage(page) {
   const reload = detailPage(page, {
     /** @returns {Promise<Queue>} */
     read: () => get(`queues/${segment(name)}`, {}, signal),
+    asksAll: true,
     missing: 'No queue has this name.',
     name,
     lead: (it) => ['Collects ', code(it.topic_filter), ' for ', code(`$queue/${name}`)],

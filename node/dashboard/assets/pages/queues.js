@@ -37,6 +37,7 @@ export function queuesPage(page) {
     label: 'Work queues',
     path: 'queues',
     pollMs: POLL_MS,
+    asksAll: true,
     key: (/** @type {Queue} */ it) => it.name,
     empty:
       'There are no work queues. A work queue collects the messages of a topic filter, and gives each to one worker.',

@@ -2,6 +2,7 @@
 
 import { fill, h, patch, svg } from '../dom.js';
 import { clock, compact, count, rate } from '../format.js';
+import { liveInterval } from '../mesh.js';
 import { timeline } from '../timeline.js';
 import { card } from './widgets.js';
 
@@ -139,9 +140,10 @@ function chart(signal, title, format, series) {
 function runsOf(samples, key) {
   /** @type {Point[][]} */
   const runs = [];
+  const gap = Math.max(GAP_MS, 3 * liveInterval());
   for (const sample of samples.filter((it) => it[key] !== undefined)) {
     const run = runs.at(-1);
-    if (run && sample.at - run[run.length - 1].at <= GAP_MS) run.push(sample);
+    if (run && sample.at - run[run.length - 1].at <= gap) run.push(sample);
     else runs.push([sample]);
   }
   return runs;

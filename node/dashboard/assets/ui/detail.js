@@ -3,7 +3,7 @@
 import { ifMissing } from '../api.js';
 import { fill, h, patch } from '../dom.js';
 import { byName } from '../format.js';
-import { poll } from '../poll.js';
+import { pacedPoll } from '../pace.js';
 import { button } from './forms.js';
 import { empty, errorSlot, heading, unansweredNotice } from './widgets.js';
 
@@ -27,6 +27,7 @@ const POLL_MS = 3000;
  * @param {Child} spec.body Hidden while there is no item.
  * @param {(item: T) => unknown} spec.show Updates the body.
  * @param {number} [spec.pollMs]
+ * @param {boolean} [spec.asksAll] Whether the node asks all others for the item.
  * @returns {() => void} Reads the item now.
  */
 export function detailPage({ root, signal }, spec) {
@@ -61,7 +62,8 @@ export function detailPage({ root, signal }, spec) {
   }
 
   fill(root, heading([title, state], spec.lead && lead, offered), errors.element, gaps, body);
-  return poll(signal, spec.pollMs ?? POLL_MS, () => errors.attempt(load));
+  const asksAll = () => spec.asksAll ?? false;
+  return pacedPoll(signal, spec.pollMs ?? POLL_MS, () => errors.attempt(load), asksAll);
 }
 
 /**

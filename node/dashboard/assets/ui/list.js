@@ -3,7 +3,7 @@
 import { get, scopeOf } from '../api.js';
 import { h, patch } from '../dom.js';
 import { remember } from '../links.js';
-import { poll } from '../poll.js';
+import { pacedPoll } from '../pace.js';
 import { field, iconButton, input, nodeSelect, submitButton } from './forms.js';
 import { PAGE_ROWS, pager, table } from './table.js';
 import { errorNotice, notice, unansweredNotice } from './widgets.js';
@@ -21,6 +21,7 @@ import { errorNotice, notice, unansweredNotice } from './widgets.js';
  * @property {(entries: T[]) => T[]} [merge] Makes the rows of the first entries, paged here.
  * @property {{ name: string, label: string, example?: string }[]} [filters]
  * @property {number} [pollMs] Without it, the list is loaded on request only.
+ * @property {boolean} [asksAll] Whether the node asks all others for it, without a `scope`.
  * @property {(query: Query, items: T[]) => void} [onLoad]
  */
 
@@ -53,6 +54,10 @@ export function remoteList({ params, signal }, spec) {
     return Object.fromEntries(inputs.map((it) => [it.name, it.value]));
   }
 
+  function isOfMesh() {
+    return scope === 'mesh' && !node?.value;
+  }
+
   function search() {
     wanted = readFilters();
     turnTo(1);
@@ -81,7 +86,7 @@ export function remoteList({ params, signal }, spec) {
   async function load(page = current) {
     if (signal.aborted) return;
     const turn = ++latest;
-    const isMesh = scope === 'mesh' && !node?.value;
+    const isMesh = isOfMesh();
     const query = { ...wanted, node: node?.value, page };
     current = page;
     element.setAttribute('aria-busy', 'true');
@@ -128,7 +133,7 @@ export function remoteList({ params, signal }, spec) {
     pages.element,
   );
 
-  if (pollMs) poll(signal, pollMs, () => load());
+  if (pollMs) pacedPoll(signal, pollMs, load, () => spec.asksAll ?? isOfMesh());
   else load();
   return { element, reload: () => load(), node: () => node?.value };
 }
