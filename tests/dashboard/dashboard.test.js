@@ -28,7 +28,7 @@ describe('dashboard', () => {
   describe('work queues', queuesSuite);
   describe('shadows and jobs', thingsSuite);
   describe('usability', usabilitySuite);
-  describe('an imitation of 200 nodes and 100,000 clients', imitationSuite);
+  describe('imitations of large meshes', imitationSuite);
   // These add members to the mesh, so they come last.
   describe('fleet', fleetSuite);
   describe('files', filesSuite);

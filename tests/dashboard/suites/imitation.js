@@ -9,11 +9,14 @@ import {
   card,
   field,
   go,
+  link,
   open,
   pixelsOf,
+  pollNow,
   screenshot,
   shows,
 } from '../support/browser.js';
+import { DOWN, imitateCity } from '../support/city.js';
 import { HOSTILE, eventually } from '../support/common.js';
 import { imitateLargeMesh } from '../support/large-mesh.js';
 import { mesh } from '../support/mesh.js';
@@ -123,6 +126,47 @@ export function imitationSuite() {
     );
     assert.doesNotMatch(await held.innerText(), /Wills|rsu-4/);
     await assertNoMarkup(page);
+  });
+
+  it('finds a down unit among 2,000, reads all pages, and seldom asks the units', async (t) => {
+    const asked = [];
+    const page = await open(t, mesh.west, '', {
+      async prepare(fresh) {
+        await imitateCity(fresh);
+        const node = { started_at: '2026-01-01T12:00:00Z', listeners: [] };
+        await fresh.route('**/api/v1/node?*', (route) => route.fulfill({ json: node }));
+        await fresh.route('**/metrics?*', (route) => route.fulfill({ body: METRICS }));
+        fresh.on('request', (it) => it.url().includes('/fleet?') && asked.push(it.url()));
+      },
+    });
+    const attention = card(page, 'Needs attention');
+    await shows(attention, '60 roadside units down', 'rsu-7 warning');
+    await screenshot(page, 'city');
+
+    const [details, last] = [page.locator('.map-details'), DOWN.at(-1)];
+    await field(page, 'Find a node').fill(last);
+    await page.keyboard.press('Enter');
+    await shows(details, `${last} down`);
+    // The unit is now in the middle of the map, where a click goes.
+    await page.locator('canvas').press('Escape');
+    await details.waitFor({ state: 'hidden' });
+    await page.locator('canvas').click();
+    await shows(details, `${last} down`);
+    await field(page, 'Find a node').fill('down');
+    await page.keyboard.press('Enter');
+    await shows(card(page, 'Mesh'), '1 of 60', `${DOWN[0]} down`);
+
+    await link(attention, '60 roadside units').click();
+    await shows(page.locator('main'), '1–50 of 60', 'unreachable');
+    await go(page, 'node?id=regional-1');
+    await shows(card(page, 'Peers'), '1–15 of 2,001');
+    await shows(card(page, 'Held for others'), `Waits for ${last}`);
+    await pollNow(page);
+    await shows(card(page, 'Status'), '5e1f77a2');
+    // Both pages showed the status from one reading of its three parts.
+    assert.equal(asked.length, 3);
+    await button(page, 'Ask all nodes now').click();
+    await eventually(() => assert.equal(asked.length, 6));
   });
 
   it('draws a diagram of nodes without positions', async (t) => {

@@ -1,13 +1,18 @@
 // Places for nodes that have no position.
 
+import { count } from '../format.js';
+import { rankOf } from './crowd.js';
+
 /** @import { MeshNode } from '../types.js' */
 /** @import { Point } from './viewport.js' */
 /** @typedef {{ x: number, y: number, width: number, height: number }} Box */
+/** @typedef {Box & { title: string }} Shelf */
 
 /** The distance of neighbours in a diagram: about 100 pixels at the closest zoom that a fit takes. */
 const STEP = 3e-6;
 const GOLDEN_ANGLE = Math.PI * (3 - Math.sqrt(5));
 const RING_NODES_MAX = 16;
+const SHELF_ROWS_MAX = 5;
 
 /**
  * A diagram, for a mesh in which nothing has a position: one cluster for each region, with its
@@ -68,15 +73,20 @@ function cluster(nodes) {
 
 /**
  * A shelf at the top of a real map. It does not move with the map, so it suggests no location.
- * @param {MeshNode[]} nodes
+ * Of more nodes than it holds, it has those that need attention first.
+ * @param {MeshNode[]} all
  * @param {number} mapWidth
- * @returns {{ box: Box | null, places: Map<string, Point>, isCompact: boolean }} In pixels.
+ * @returns {{ box: Shelf | null, places: Map<string, Point>, isCompact: boolean }} In pixels.
  */
-export function shelf(nodes, mapWidth) {
+export function shelf(all, mapWidth) {
   const room = Math.max(100, mapWidth - 84);
-  const isCompact = nodes.length * 96 > room;
+  const isCompact = all.length * 96 > room;
   const [cellWidth, cellHeight] = isCompact ? [16, 16] : [96, 44];
-  const columns = Math.min(nodes.length, Math.floor(room / cellWidth));
+  const columns = Math.min(all.length, Math.floor(room / cellWidth));
+  const most = columns * SHELF_ROWS_MAX;
+  const isCut = all.length > most;
+  const nodes = isCut ? all.toSorted((a, b) => rankOf(a) - rankOf(b)).slice(0, most) : all;
+  const title = `No position${isCut ? `: ${count(most)} of ${count(all.length)} shown` : ''}`;
   const places = new Map(
     nodes.map((node, index) => [
       node.node_id,
@@ -88,5 +98,5 @@ export function shelf(nodes, mapWidth) {
   );
   const width = Math.max(96, columns * cellWidth) + 16;
   const height = 30 + Math.ceil(nodes.length / columns) * cellHeight;
-  return { box: nodes.length ? { x: 12, y: 12, width, height } : null, places, isCompact };
+  return { box: nodes.length ? { x: 12, y: 12, width, height, title } : null, places, isCompact };
 }

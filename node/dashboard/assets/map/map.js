@@ -3,14 +3,18 @@
 import { tileUrl } from '../api.js';
 import { causeOf } from '../causes.js';
 import { h, patch } from '../dom.js';
-import { count, dateTime, nodeRole, plural, position, rate } from '../format.js';
+import { clock, count, dateTime, nodeRole, plural, position, rate } from '../format.js';
 import { clientLink, href, nodeLink } from '../links.js';
 import { healthOf } from '../mesh.js';
+import { isLargeMesh } from '../pace.js';
 import { theme } from '../theme.js';
 import { iconButton } from '../ui/forms.js';
 import { badge, facts } from '../ui/widgets.js';
+import { NAMED_NODES_MAX } from './crowd.js';
+import { nodeFinder } from './finder.js';
 import { listenForGestures } from './gestures.js';
-import { Painter, paletteOf } from './painter.js';
+import { Painter } from './painter.js';
+import { paletteOf } from './palette.js';
 import { Scene, targetAt } from './scene.js';
 import { Tiles } from './tiles.js';
 import { Viewport } from './viewport.js';
@@ -113,6 +117,14 @@ export function meshMap(signal) {
     moved();
   }
 
+  /** @param {string} id */
+  function reveal(id) {
+    picked = { kind: 'node', id };
+    if (scene.centre(view, id)) followsMesh = false;
+    refresh();
+  }
+
+  const finder = nodeFinder(() => scene.mesh.nodes, reveal);
   listenForGestures(canvas, view, {
     moved,
     fit,
@@ -147,6 +159,7 @@ export function meshMap(signal) {
     scene.update(mesh, performance.now());
     followsMesh ||= scene.isGeographic !== wasGeographic;
     if (picked && !describe(scene, picked)) picked = null;
+    finder.hidden = mesh.nodes.length <= NAMED_NODES_MAX;
     patch(caption, captionOf(scene, template));
     refresh();
   }
@@ -175,7 +188,7 @@ export function meshMap(signal) {
       caption,
     ),
   );
-  return { element, show };
+  return { element, finder, show };
 }
 
 /**
@@ -226,8 +239,10 @@ function describe({ mesh, vehicles, warnings }, { kind, id }) {
  * @param {string | null} tiles
  */
 function captionOf({ mesh, vehicles, warnings, mainLinks, isGeographic }, tiles) {
-  const total = mesh.history.at(-1)?.vehicles_total ?? 0;
+  const now = mesh.history.at(-1);
+  const total = now?.vehicles_total ?? 0;
   return [
+    now && isLargeMesh() && `As of ${clock(now.at)}`,
     !isGeographic && 'A diagram: no node has a position',
     total > vehicles.size && `${count(vehicles.size)} of ${plural(total, 'vehicle')}`,
     total > 0 && total <= vehicles.size && plural(total, 'vehicle'),

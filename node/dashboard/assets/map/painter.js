@@ -2,28 +2,14 @@
 
 import { millis } from '../format.js';
 import { healthOf } from '../mesh.js';
+import { ORDINARY, linksInSight, namesOf, rankOf, signsOf } from './crowd.js';
 import { between, distance } from './viewport.js';
 
-/** @import { Box } from './layout.js' */
+/** @import { Box, Shelf } from './layout.js' */
+/** @import { Palette } from './palette.js' */
 /** @import { Frame, NodeMark, Scene, Target } from './scene.js' */
 /** @import { Tiles } from './tiles.js' */
 /** @import { Point, Viewport } from './viewport.js' */
-
-const COLOURS = /** @type {const} */ ([
-  'map',
-  'map-grid',
-  'surface',
-  'text',
-  'muted',
-  'border',
-  'link',
-  'vehicle',
-  'handover',
-  'good-mark',
-  'warn-mark',
-  'bad-mark',
-]);
-/** @typedef {Record<typeof COLOURS[number] | 'font', string>} Palette */
 
 /** @typedef {Box & { text: string, font: string }} Label */
 
@@ -31,22 +17,11 @@ const LINK_BEND = -0.12;
 const HANDOVER_BEND = 0.35;
 /** The control point of a curve is at most this far from its chord. */
 const BEND_PX_MAX = 110;
-const ORDINARY = 3;
 const LABEL_CHARS = 18;
-/** With more nodes in sight, only those that are large, unwell or picked are named. */
-const NAMED_NODES_MAX = 40;
+/** With more nodes or vehicles in sight, the ordinary ones are plain dots. */
+const CROWD = 300;
 const FEW_VEHICLES = 20;
 const TIMED_LINKS_MAX = 24;
-
-/**
- * The colours of the current theme.
- * @param {Element} element
- */
-export function paletteOf(element) {
-  const style = getComputedStyle(element);
-  const colours = COLOURS.map((name) => [name, style.getPropertyValue(`--${name}`)]);
-  return /** @type {Palette} */ ({ ...Object.fromEntries(colours), font: style.fontFamily });
-}
 
 export class Painter {
   /** @type {Box[]} What labels must not cover. */
@@ -71,11 +46,11 @@ export class Painter {
    */
   paint(scene, frame, tiles, focus) {
     const focusedNode = focus?.kind === 'node' ? focus.id : null;
-    const rank = (/** @type {NodeMark} */ mark) => rankOf(mark, focusedNode);
+    const rank = (/** @type {NodeMark} */ mark) => rankOf(mark.node, focusedNode);
     const inSight = [...frame.nodes.values()]
       .filter((mark) => this.#isInSight(mark))
       .sort((a, b) => rank(a) - rank(b));
-    const named = inSight.filter((it) => inSight.length <= NAMED_NODES_MAX || rank(it) < ORDINARY);
+    const { named, areBeneath } = namesOf(inSight, focusedNode);
     this.#occupied = named.map(({ x, y, radius }) => ({
       x: x - radius,
       y: y - radius,
@@ -99,10 +74,17 @@ export class Painter {
     for (const { text, at } of times) {
       this.#write(this.#place(text, [at], '10px'), this.palette.muted);
     }
-    for (const warning of frame.warnings) this.#warning(warning);
+    const isDot = (/** @type {NodeMark} */ it) => inSight.length > CROWD && rank(it) === ORDINARY;
+    this.pen.fillStyle = this.palette['good-mark'];
+    for (const mark of inSight.filter(isDot)) this.#dot(mark, 0.8 * mark.radius);
+    const warnings = frame.warnings.filter((it) => this.#isInSight(it));
+    for (const warning of signsOf(warnings, this.view)) this.#warning(warning);
     for (const handover of frame.handovers) this.#handover(handover);
-    for (const mark of inSight.toReversed()) this.#node(mark, mark.node.node_id === focusedNode);
-    for (const name of names) this.#write(name, this.palette.text);
+    if (areBeneath) for (const name of names) this.#write(name, this.palette.text);
+    for (const mark of inSight.filter((it) => !isDot(it)).reverse()) {
+      this.#node(mark, mark.node.node_id === focusedNode);
+    }
+    if (!areBeneath) for (const name of names) this.#write(name, this.palette.text);
   }
 
   /** @param {Point} point */
@@ -148,10 +130,7 @@ export class Painter {
       down: { colour: palette['bad-mark'], dash: [2, 4] },
     };
     const times = [];
-    for (const link of scene.mesh.links) {
-      const [a, b] = [frame.nodes.get(link.a), frame.nodes.get(link.b)];
-      const isFocused = link.a === focusedNode || link.b === focusedNode;
-      if (!a || !b || !(isFocused || scene.mainLinks.has(link))) continue;
+    for (const { link, a, b, isFocused } of linksInSight(scene, frame, this.view, focusedNode)) {
       pen.globalAlpha = focusedNode && !isFocused ? 0.25 : 1;
       pen.lineWidth = isFocused || link.state !== 'up' ? 1.8 : 1.2;
       pen.strokeStyle = styles[link.state].colour;
@@ -199,6 +178,18 @@ export class Painter {
   }
 
   /**
+   * A tiny dot is a square, which looks alike and is drawn several times faster.
+   * @param {Point} at
+   * @param {number} radius
+   */
+  #dot(at, radius) {
+    const side = 1.7 * radius;
+    if (radius <= 2) return this.pen.fillRect(at.x - side / 2, at.y - side / 2, side, side);
+    this.#circle(at, radius);
+    this.pen.fill();
+  }
+
+  /**
    * @param {Scene} scene
    * @param {Frame} frame
    * @param {Target | null} focus
@@ -206,14 +197,13 @@ export class Painter {
   #vehicles(scene, frame, focus) {
     const { pen, palette } = this;
     const inSight = frame.vehicles.filter((it) => this.#isInSight(it));
-    const isCrowded = inSight.length > 300;
+    const isCrowded = inSight.length > CROWD;
     pen.fillStyle = palette.vehicle;
     pen.strokeStyle = palette.map;
     pen.lineWidth = 1;
     pen.globalAlpha = isCrowded ? 0.55 : 1;
     for (const vehicle of inSight) {
-      this.#circle(vehicle, isCrowded ? 1.6 : 3.6);
-      pen.fill();
+      this.#dot(vehicle, isCrowded ? 1.6 : 3.6);
       if (!isCrowded) pen.stroke();
     }
     pen.globalAlpha = 1;
@@ -274,8 +264,8 @@ export class Painter {
     pen.globalAlpha = 1;
   }
 
-  /** @param {Box} box */
-  #shelf({ x, y, width, height }) {
+  /** @param {Shelf} shelf */
+  #shelf({ x, y, width, height, title }) {
     const { pen, palette } = this;
     pen.beginPath();
     pen.roundRect(x, y, width, height, 8);
@@ -290,7 +280,7 @@ export class Painter {
     pen.textAlign = 'left';
     pen.textBaseline = 'middle';
     pen.fillStyle = palette.muted;
-    pen.fillText('No position', x + 10, y + 13);
+    pen.fillText(title, x + 10, y + 13);
   }
 
   /**
@@ -378,17 +368,6 @@ export class Painter {
     pen.fillStyle = colour;
     pen.fillText(label.text, label.x + label.width / 2, label.y + 8.5);
   }
-}
-
-/**
- * Lower ranks are drawn on top, and named first.
- * @param {NodeMark} mark
- * @param {string | null} focusedNode
- */
-function rankOf({ node }, focusedNode) {
-  if (node.node_id === focusedNode) return 0;
-  if (healthOf(node).tone !== 'good') return 1;
-  return node.role === 'rsu' ? ORDINARY : 2;
 }
 
 /**

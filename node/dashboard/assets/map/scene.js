@@ -1,12 +1,13 @@
 // What is on the map, and where it is at each moment.
 
 import { emptyMesh, healthOf } from '../mesh.js';
+import { rankOf } from './crowd.js';
 import { diagram, shelf } from './layout.js';
 import { between, boundsOf, distance, project } from './viewport.js';
 
 /** @import { Mesh, MeshLink } from '../mesh.js' */
 /** @import { MeshNode, Vehicle, Warning } from '../types.js' */
-/** @import { Box } from './layout.js' */
+/** @import { Shelf } from './layout.js' */
 /** @import { Point, Viewport } from './viewport.js' */
 
 /** @typedef {{ kind: 'node' | 'vehicle' | 'warning', id: string }} Target */
@@ -19,7 +20,7 @@ import { between, boundsOf, distance, project } from './viewport.js';
  * @property {(Point & { id: string })[]} vehicles
  * @property {(Point & { id: string, radius: number })[]} warnings
  * @property {{ from: Point, to: Point, progress: number }[]} handovers
- * @property {Box | null} shelf
+ * @property {Shelf | null} shelf
  */
 
 /** Vehicles glide to a new position until the next one is due. */
@@ -30,6 +31,12 @@ const HANDOVERS_AT_ONCE = 40;
 /** With more links, a node shows its shortest, those that are not up, and those between hubs. */
 const ALL_LINKS_MAX = 24;
 const SHORTEST_LINKS = 2;
+/** A node with more links, such as the regional node of leaves, does not show them all. */
+const NODE_LINKS_MAX = 50;
+/** So many nodes stand for all, when their usual distance is measured. */
+const SPACING_SAMPLES = 200;
+/** The distance between neighbours around a node that was searched for. */
+const FOUND_SPACING_PX = 60;
 const PICK_PX = 14;
 const RADIUS_MIN = 2.5;
 const RADIUS_MAX = 8;
@@ -42,6 +49,8 @@ export class Scene {
   isGeographic = false;
   /** @type {Set<MeshLink>} */
   mainLinks = new Set();
+  /** @type {Set<string>} Those with too many links to draw. */
+  busyNodes = new Set();
   /** @type {Map<string, { vehicle: Vehicle, node: string, from: Point, to: Point }>} */
   vehicles = new Map();
   /** @type {Map<string, Warning>} */
@@ -75,6 +84,7 @@ export class Scene {
       : diagram(mesh.nodes);
     this.#spacing = spacingOf([...this.#places.values()]);
     this.#growTraffic();
+    this.busyNodes = busyNodesOf(mesh.links);
     this.mainLinks = this.#chooseLinks();
     const fresh = mesh.newHandovers.slice(0, HANDOVERS_AT_ONCE);
     this.#handovers = [
@@ -109,6 +119,20 @@ export class Scene {
   }
 
   /**
+   * Moves the view to a node, close enough to tell it from its neighbours.
+   * @param {Viewport} view
+   * @param {string} id
+   * @returns {boolean} Whether it has a place on the map.
+   */
+  centre(view, id) {
+    const place = this.#places.get(id);
+    if (!place) return false;
+    view.center = place;
+    view.zoomBy(Math.max(0, Math.log2(FOUND_SPACING_PX / (this.#spacing * view.scale))));
+    return true;
+  }
+
+  /**
    * @param {Viewport} view
    * @param {number} now
    * @returns {Frame}
@@ -125,7 +149,8 @@ export class Scene {
       const at = place ? view.toScreen(place) : shelved.get(node.node_id);
       if (!at) continue;
       const hasLabel = Boolean(place) || !isCompact;
-      const base = place ? size : isCompact ? 4 : RADIUS_MAX;
+      const own = this.busyNodes.has(node.node_id) && node.role !== 'rsu' ? RADIUS_MAX : size;
+      const base = place ? own : isCompact ? 4 : RADIUS_MAX;
       const radius = Math.max(
         base + (node.role === 'rsu' ? 0 : 2),
         healthOf(node).tone === 'good' ? 0 : 5,
@@ -218,10 +243,20 @@ export class Scene {
           // Every link of a node that is down is broken, which its own mark says already.
           const isNews = link.state !== 'up' && ends.every((id) => alive.has(id));
           const isBackbone = ends.every((id) => hubs.has(id));
-          return isNews || isBackbone || ends.some((id) => (seen.get(id) ?? 0) <= SHORTEST_LINKS);
+          const isShort = ends.some((id) => (seen.get(id) ?? 0) <= SHORTEST_LINKS);
+          return isNews || isBackbone || (isShort && !ends.some((id) => this.busyNodes.has(id)));
         }),
     );
   }
+}
+
+/** @param {MeshLink[]} links */
+function busyNodesOf(links) {
+  const ends = Map.groupBy(
+    links.flatMap((link) => [link.a, link.b]),
+    (id) => id,
+  );
+  return new Set([...ends].filter(([, all]) => all.length > NODE_LINKS_MAX).map(([id]) => id));
 }
 
 /**
@@ -229,7 +264,9 @@ export class Scene {
  * @param {Point[]} points
  */
 function spacingOf(points) {
-  const gaps = points.map((point) =>
+  const step = Math.ceil(points.length / SPACING_SAMPLES);
+  const samples = points.filter((_, index) => index % step === 0);
+  const gaps = samples.map((point) =>
     points.reduce((least, other) => Math.min(least, distance(point, other) || 1), 1),
   );
   return gaps.sort((a, b) => a - b).at(gaps.length >> 1) ?? 1;
@@ -252,7 +289,12 @@ export function targetAt(frame, at) {
       .filter((mark) => distance(mark, at) <= reach(mark))
       .sort((a, b) => distance(a, at) - distance(b, at))
       .at(0);
-  const node = nearest([...frame.nodes.values()], (mark) => mark.radius + 6);
+  const marks = [...frame.nodes.values()];
+  // Where marks cover each other, the one on top is meant.
+  const under = marks.filter((mark) => distance(mark, at) <= mark.radius);
+  const top = Math.min(...under.map((mark) => rankOf(mark.node)));
+  const candidates = under.length > 0 ? under.filter((it) => rankOf(it.node) === top) : marks;
+  const node = nearest(candidates, (mark) => mark.radius + 6);
   if (node) return { kind: 'node', id: node.node.node_id };
   const warning = nearest(frame.warnings, () => PICK_PX);
   if (warning) return { kind: 'warning', id: warning.id };

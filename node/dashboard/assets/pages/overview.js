@@ -18,6 +18,7 @@ import { badge, block, card, empty, stat } from '../ui/widgets.js';
 /** @import { NodeInfo, Page } from '../types.js' */
 
 const PROBLEMS_SHOWN = 20;
+const DOWN_UNITS_SHOWN = 5;
 const HANDOVERS_SHOWN = 15;
 const ALARMED = /** @type {const} */ ({ tone: 'warn', label: 'alarm' });
 
@@ -25,6 +26,7 @@ const ALARMED = /** @type {const} */ ({ tone: 'warn', label: 'alarm' });
 export function overviewPage({ root, signal }) {
   const stats = h('div', { class: 'stats' });
   const map = meshMap(signal);
+  const finder = h('div', {}, map.finder);
   const tables = meshTables();
   const charts = trafficCharts(signal);
   const problems = h('ul', { class: 'feed', tabindex: 0 });
@@ -33,7 +35,7 @@ export function overviewPage({ root, signal }) {
   const handovers = card('Handovers', moves, h('a', { href: href('handovers') }, 'All handovers'));
   const start = firstSteps(signal);
   const views = segmented('View', ['Map', 'Table'], (choice) => {
-    map.element.hidden = choice !== 'Map';
+    map.element.hidden = finder.hidden = choice !== 'Map';
     tables.element.hidden = choice !== 'Table';
   });
   attention.hidden = start.element.hidden = tables.element.hidden = true;
@@ -62,7 +64,7 @@ export function overviewPage({ root, signal }) {
     h(
       'div',
       { class: 'overview' },
-      card('Mesh', [map.element, tables.element], views),
+      card('Mesh', [map.element, tables.element], finder, views),
       h('div', { class: 'side' }, attention, start.element, handovers),
     ),
     charts.element,
@@ -119,11 +121,16 @@ function problemItems({ nodes }, alarms) {
     .map((node) => {
       const own = raised.get(node.node_id) ?? [];
       const health = own.length > 0 && healthOf(node).tone === 'good' ? ALARMED : healthOf(node);
-      return { id: node.node_id, ...health, lines: troublesOf(node, absent, own) };
+      const isDownUnit = node.role === 'rsu' && node.state === 'down';
+      return { id: node.node_id, ...health, isDownUnit, lines: troublesOf(node, absent, own) };
     })
     .filter((it) => it.lines.length > 0)
     .sort((a, b) => rank(a.tone) - rank(b.tone));
-  const items = unwell.slice(0, PROBLEMS_SHOWN).map(({ id, tone, label, lines }) =>
+  // Among many units some are always down, and they must not crowd out all other problems.
+  const down = unwell.filter((it) => it.isDownUnit).length;
+  const isFolded = unwell.length > PROBLEMS_SHOWN && down > DOWN_UNITS_SHOWN;
+  const listed = isFolded ? unwell.filter((it) => !it.isDownUnit) : unwell;
+  const items = listed.slice(0, PROBLEMS_SHOWN).map(({ id, tone, label, lines }) =>
     h(
       'li',
       {},
@@ -131,8 +138,13 @@ function problemItems({ nodes }, alarms) {
       lines.map((line) => h('small', {}, line)),
     ),
   );
-  const more = unwell.length - items.length;
-  return [...items, more > 0 && h('li', { class: 'muted' }, `and ${count(more)} more`)];
+  const more = listed.length - items.length;
+  const units = h('a', { href: href('nodes', { search: 'down' }) }, plural(down, 'roadside unit'));
+  return [
+    isFolded && h('li', {}, h('div', {}, units, badge('bad', 'down'))),
+    ...items,
+    more > 0 && h('li', { class: 'muted' }, `and ${count(more)} more`),
+  ];
 }
 
 /** @param {Mesh} mesh */
