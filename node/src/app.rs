@@ -390,6 +390,7 @@ impl Node {
         let hub = mailboxes.hub.clone();
         let (remote, inbox) =
             Remote::new(&config, Box::new(move |to, frame| hub.send_admin(to, frame)));
+        remote.prove_with(security.issuers.prover(true));
         mailboxes.hub.pass_admin_to(inbox);
         let admin_server = admin_server.with_remote(Arc::clone(&remote));
         let guard = Arc::clone(admin_server.guard());

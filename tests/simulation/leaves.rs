@@ -50,24 +50,19 @@ fn every_invariant_holds_with_neighbours_without_a_spare_server() {
     holds_in(Topology::Neighbours, needs_no_spare_server);
 }
 
-/// A unit closes its links when it changes, and these families judge what needs links that never fail.
-fn bears_broken_links(family: Family) -> bool {
-    spares_a_server(family) && ![Family::Hasty, Family::GroupsOffline].contains(&family)
-}
-
 #[test]
 fn every_invariant_holds_while_units_become_leaves() {
-    holds_in(Topology::ToLeaves, bears_broken_links);
+    holds_in(Topology::ToLeaves, spares_a_server);
 }
 
 #[test]
 fn every_invariant_holds_while_leaves_become_peers() {
-    holds_in(Topology::ToFull, bears_broken_links);
+    holds_in(Topology::ToFull, spares_a_server);
 }
 
 #[test]
 fn every_invariant_holds_while_the_topology_changes_to_and_fro() {
-    holds_in(Topology::ToAndFro, bears_broken_links);
+    holds_in(Topology::ToAndFro, spares_a_server);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! and the first of them, and `VERGE_SIM_SEED` replays one. A failing seed is shrunk: the test prints
 //! the shortest plan found that fails in the same way, and its log.
 
+mod city;
 mod client;
 mod components;
 mod diary;

@@ -295,14 +295,6 @@ fn strict_replicas_hold_in_two_regions_while_faults_overlap() {
 }
 
 #[test]
-fn a_third_owner_resends_a_message_under_the_id_of_the_later_of_two_senders() {
-    for seed in [3, 6, 8, 9, 25] {
-        holds_unasked(TWO_SENDERS + seed..TWO_SENDERS + seed + 1);
-    }
-}
-
-#[test]
-#[ignore = "fails where the first sender claims the session again for its dead connection"]
 fn a_message_that_two_owners_have_sent_comes_once() {
     holds_unasked(seeds(TWO_SENDERS, SEEDS_OF_WHIMS));
 }

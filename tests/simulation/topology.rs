@@ -59,11 +59,6 @@ impl Topology {
         !matches!(self, Self::Full | Self::ToLeaves | Self::ToAndFro)
     }
 
-    /// Whether units change during the run. Each closes its links then, so the run is not free of faults.
-    pub(crate) fn breaks_links(self) -> bool {
-        matches!(self, Self::ToLeaves | Self::ToFull | Self::ToAndFro)
-    }
-
     /// A node's `mesh.topology` at the start.
     pub(crate) fn first_stance(self, role: Role) -> Stance {
         if role == Role::Regional && !self.begins_with_leaves() {

@@ -213,7 +213,7 @@ impl Effects {
             return false;
         };
         let routed = Routed { from: self.own, to, hops: 0, clock, frame };
-        self.send_encoded(next, Lane::Control, <LinkFrame>::Routed(routed).encode());
+        self.send_encoded(next, routed.lane(), <LinkFrame>::Routed(routed).encode());
         self.routing.reaches(to)
     }
 

@@ -13,3 +13,6 @@ pub use crate::leaves::choice::{Obstacle, Stance};
 pub use crate::leaves::stored::StoredTopology;
 pub use crate::regions::BEYOND;
 pub use crate::settings::personal::StoredCopies;
+
+/// No incarnation has this number. A route head of it names no routes, and asks for a sweep.
+pub const NO_INCARNATION: verge_model::Incarnation = 0;

@@ -25,11 +25,14 @@ pub const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// nodes must agree on it.
 pub const SWIM_PACKET_BYTES_MAX: usize = 1_100;
 
-/// Most members kept, and so most peers: a region has tens to some hundreds.
-pub const MEMBERS_MAX: usize = 4_096;
+/// Most members of a mesh: eight regions of 2,000 units.
+pub const MEMBERS_MAX: usize = 16_384;
 
 /// Most messages in a log of a unit that begins to change between leaf and peer.
 pub(crate) const CHANGE_BACKLOG_MAX: u64 = 4_096;
+
+/// For how long after it has announced that change its links may end for it.
+pub(crate) const CHANGE_ANNOUNCED_FOR: Duration = Duration::from_secs(4);
 
 /// Most leaves that become peers again for a node of an earlier release. A mesh with more refuses that node.
 pub(crate) const LEAVES_BESIDE_RELEASES_MAX: usize = 256;
@@ -82,10 +85,13 @@ pub const HEARSAY_PATIENCE: Duration = Duration::from_secs(3);
 pub const ROUTE_OPS_KEPT: usize = 65_536;
 
 /// Most filters that one origin tells others; wider ones stand for the rest.
-pub const ROUTES_PER_ORIGIN_MAX: usize = 1_000_000;
+pub const ROUTES_PER_ORIGIN_MAX: usize = 8_000_000;
+
+/// The same where some unit holds all routes of its region. Earlier releases take no more.
+pub(crate) const FULL_MESH_ROUTES_MAX: usize = 1_000_000;
 
 /// So many of them are told as they are. The other places are for covers, and for groups, which have none.
-pub const ROUTES_EXACT_MAX: usize = 950_000;
+pub const ROUTES_EXACT_MAX: usize = 7_950_000;
 
 /// Covers that keep the first level of what they stand for.
 pub const ROUTE_COVERS_MAX: usize = 4_096;
@@ -185,6 +191,9 @@ pub const STRAYS_AT_ONCE: usize = 4_096;
 /// Most sessions that nobody keeps of which a home remembers where they began: some 3 MB.
 pub const BEGUN_MAX: usize = 65_536;
 
+/// So many more for each leaf of its region.
+pub(crate) const BEGUN_PER_LEAF: usize = 1_024;
+
 /// How many of them one frame tells another home: some 25 KB.
 pub const BEGUN_FRAME: usize = 1_000;
 
@@ -275,6 +284,9 @@ pub const WILL_KEEPERS: usize = 2;
 
 /// Bytes of Wills kept for other nodes, about: 100,000 of a usual size.
 pub const WILLS_KEPT_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// So many more for each leaf of its region.
+pub(crate) const WILLS_KEPT_BYTES_PER_LEAF: usize = 512 * 1024;
 
 /// Size at which a frame of Wills is full.
 pub const WILL_FRAME_BYTES: usize = 32 * 1024;

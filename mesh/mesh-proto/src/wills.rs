@@ -31,7 +31,8 @@ use verge_model::{ClientKey, Incarnation, MessageId, Millis, NodeKey};
 use crate::effects::Effects;
 use crate::limits::{
     WILL_ASK_WAIT, WILL_FRAME_BYTES, WILL_GRACE, WILL_ISOLATED_WAIT, WILL_KEEPERS, WILL_RANK_WAIT,
-    WILL_WATCH_PERIOD, WILLS_ASKED_AT_ONCE, WILLS_KEPT_BYTES_MAX, WILLS_PUBLISHED_KEPT,
+    WILL_WATCH_PERIOD, WILLS_ASKED_AT_ONCE, WILLS_KEPT_BYTES_MAX, WILLS_KEPT_BYTES_PER_LEAF,
+    WILLS_PUBLISHED_KEPT,
 };
 use crate::output::{Lane, LinkKind, Output};
 use crate::wire::{Frame, KeptWill, WillsFrame};
@@ -63,6 +64,8 @@ pub(crate) struct Wills {
     next_serial: u64,
     kept: BTreeMap<Life, Owner>,
     bytes: usize,
+    /// The leaves of this server's region, for each of which it keeps more.
+    leaves: usize,
     watch_due: Option<Millis>,
     /// Names, oldest first.
     published: VecDeque<MessageId>,
@@ -90,6 +93,14 @@ struct Owner {
     wills: BTreeMap<ClientKey, Kept>,
 }
 
+impl Owner {
+    fn note_alive(&mut self) {
+        if self.down_at.take().is_some() {
+            self.wills.values_mut().for_each(|kept| kept.asked_until = None);
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Kept {
     will: KeptWill,
@@ -102,6 +113,15 @@ impl Wills {
         let mut this = Self::default();
         published.into_iter().for_each(|id| this.note(id));
         this
+    }
+
+    /// This server's region has so many leaves.
+    pub(crate) fn make_room_for(&mut self, leaves: usize) {
+        self.leaves = leaves;
+    }
+
+    fn bytes_max(&self) -> usize {
+        WILLS_KEPT_BYTES_MAX.saturating_add(self.leaves.saturating_mul(WILLS_KEPT_BYTES_PER_LEAF))
     }
 
     /// Sets the Will of a client of this node.
@@ -138,7 +158,7 @@ impl Wills {
     /// Keeps the Will of a client that this node, `own`, lost when it stopped.
     pub(crate) fn recover(&mut self, own: NodeKey, client: ClientKey, will: KeptWill) {
         let bytes = size(&client, &will);
-        if self.bytes + bytes > WILLS_KEPT_BYTES_MAX {
+        if self.bytes + bytes > self.bytes_max() {
             self.refused += 1;
             return;
         }
@@ -297,7 +317,10 @@ impl Wills {
             WillsFrame::Published { ids } => {
                 let ids: Vec<MessageId> = ids.into_iter().filter(|id| id.is_will()).collect();
                 let over: BTreeSet<MessageId> = ids.iter().copied().collect();
-                for owner in self.kept.values_mut() {
+                let owners = BTreeSet::from_iter(ids.iter().map(|id| id.node));
+                for (_, owner) in
+                    self.kept.iter_mut().filter(|((node, _), _)| owners.contains(node))
+                {
                     owner.wills.retain(|client, kept| {
                         let stays = !over.contains(&kept.will.id);
                         if !stays {
@@ -342,8 +365,7 @@ impl Wills {
         let mut due = Vec::new();
         for ((node, is_earlier), owner) in &mut self.kept {
             if alive(*node) && !is_earlier {
-                owner.down_at = None;
-                owner.wills.values_mut().for_each(|kept| kept.asked_until = None);
+                owner.note_alive();
                 continue;
             }
             let down_at = *owner.down_at.get_or_insert(now);
@@ -490,7 +512,7 @@ impl Wills {
     ) {
         let life = (owner, false);
         if let Some(known) = self.kept.get_mut(&life) {
-            known.down_at = None;
+            known.note_alive();
         }
         let mut over = Vec::new();
         for (client, will) in wills {
@@ -505,7 +527,7 @@ impl Wills {
                 continue;
             }
             let bytes = size(&client, &will);
-            if self.bytes + bytes > WILLS_KEPT_BYTES_MAX {
+            if self.bytes + bytes > self.bytes_max() {
                 self.refused += 1;
                 continue;
             }

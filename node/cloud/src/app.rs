@@ -142,6 +142,7 @@ impl App {
         let disk_watch = tokio::spawn(look_after(Arc::downgrade(&store), tasks_stopped.clone()));
         let (lake_settings, settings) = watch::channel(config.lake.clone());
         let (crl, crl_reader) = watch::channel(crl_file(&config));
+        let prover = trust.prover();
         trust.watch(&config, &links, crl_reader, tasks_stopped.clone());
         let guard = Arc::clone(server.guard());
         let reloader = Reloader {
@@ -177,6 +178,7 @@ impl App {
         let (respond, responses) = mpsc::channel(ADMIN_RESPONSES_MAX);
         let (remote, inbox) =
             Remote::new(&config, Box::new(move |to, frame| drop(respond.try_send((to, frame)))));
+        remote.prove_with(prover);
         let server = server.with_remote(Arc::clone(&remote));
         let host = Arc::new(CloudHost { reloader: reloader.clone(), remote, settings: give });
         let mut consumers = JoinSet::new();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use verge_config::Config;
 use verge_config::internal::Configuration;
+use verge_mesh::prover::RelayProver;
 use verge_mesh::{Links, MeshIdentity};
 use verge_mesh_proto::MeshCore;
 use verge_mesh_proto::settings::Setting;
@@ -53,8 +54,13 @@ impl Trust {
                 .map_err(|error| error.to_string())?;
         core.obey(Arc::clone(fleet.grants()));
         core.open_settings(stored, Arc::<Issuers>::clone(&self.issuers));
-        core.prove_relayed(self.issuers.prover(self.verifies_relayed));
+        core.prove_relayed(self.prover());
         Ok(fleet)
+    }
+
+    /// What authenticates this process to nodes that it has no direct link to.
+    pub(crate) fn prover(&self) -> Arc<RelayProver> {
+        self.issuers.prover(self.verifies_relayed)
     }
 
     /// Closes the links of revoked certificates until `stop` changes. `file` is `mesh.crl`.

@@ -6,3 +6,4 @@ pub mod metrics;
 pub mod page;
 pub mod remote;
 pub mod server;
+mod tunnel;

@@ -25,9 +25,9 @@ use verge_service::admin::remote::Call;
 use verge_storage::{Family, LogBounds, LogKey};
 
 use self::mesh::MeshLedgerAnswer;
-use super::mesh_wide::{NodeQuery, ScopeQuery};
+use super::mesh_wide::{GATHER_TIMEOUT, NodeQuery, ScopeQuery};
 use super::{Admin, Shared};
-use crate::mesh::view::MeshView;
+use crate::mesh::view::{MemberView, MeshView};
 
 /// Sessions named for holding the most, by messages and by bytes: what fits a screen.
 pub const HOLDERS_MAX: usize = 10;
@@ -416,14 +416,21 @@ pub(super) async fn ledger(
         return Ok(Json(AnyLedger::Node(own.into())));
     }
     let (mut answers, mut members) = (vec![own], admin.mesh.load().members.clone());
+    let mut left_out = None;
     if caller.standing == Standing::Peer {
         caller.may_ask_peers()?;
     } else if caller.standing == Standing::Trusted {
-        let (over_links, _) = admin.gather(&Call::new(&Method::GET, "/api/v1/ledger")).await;
+        let (mesh, call) = (admin.whole_mesh().await, Call::new(&Method::GET, "/api/v1/ledger"));
+        let (over_links, _) =
+            admin.gather_in(&mesh, MemberView::is_broker, &call, GATHER_TIMEOUT).await;
+        (members, left_out) =
+            (mesh.members().into_iter().cloned().collect(), mesh.left_out.clone());
         members.retain(|member| over_links.iter().all(|(name, _)| *name != member.node_id));
         answers.extend(over_links.into_iter().map(|(_, answer)| answer));
     }
-    Ok(Json(AnyLedger::Mesh(mesh::sum(answers, &members).await.into())))
+    let mut sum = mesh::sum(answers, &members).await;
+    sum.unanswered.extend(left_out);
+    Ok(Json(AnyLedger::Mesh(sum.into())))
 }
 
 #[cfg(test)]

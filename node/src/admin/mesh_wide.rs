@@ -12,13 +12,15 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use verge_model::{NodeId, Role};
+use verge_mesh_proto::MemberState;
+use verge_model::NodeId;
 use verge_runtime::clock::instant;
 use verge_service::admin::guard::{Caller, Standing};
 use verge_service::admin::page::{ApiError, PAGE_ENTRIES_MAX, Page, PageQuery};
-use verge_service::admin::remote::{BODY_BYTES_MAX, Call, Reply, is_for_issuer, is_served};
+use verge_service::admin::remote::{BODY_BYTES_MAX, Call, Reply, Way, is_for_issuer, is_served};
 
 use super::ledger::mesh::Unanswered;
+use super::whole_mesh::WholeMesh;
 use super::{Admin, Shared};
 use crate::mesh::view::MemberView;
 
@@ -104,12 +106,7 @@ impl Admin {
         &self,
         call: &Call,
     ) -> (Vec<(String, T)>, Vec<Unanswered>) {
-        self.gather_from(
-            |it| it.role.as_deref() != Some(Role::Cloud.as_str()),
-            call,
-            GATHER_TIMEOUT,
-        )
-        .await
+        self.gather_from(MemberView::is_broker, call, GATHER_TIMEOUT).await
     }
 
     /// Makes the same call at some other members.
@@ -119,12 +116,19 @@ impl Admin {
         call: &Call,
         time: Duration,
     ) -> (Vec<(String, T)>, Vec<Unanswered>) {
-        let mesh = self.mesh.load_full();
-        let others: Vec<_> = mesh
-            .members
-            .iter()
-            .filter(|it| !it.is_self && it.state != "left" && is_asked(it))
-            .collect();
+        self.gather_in(&self.whole_mesh().await, is_asked, call, time).await
+    }
+
+    /// The same among members that the caller has too.
+    pub(super) async fn gather_in<T: DeserializeOwned>(
+        &self,
+        mesh: &WholeMesh,
+        is_asked: impl Fn(&MemberView) -> bool,
+        call: &Call,
+        time: Duration,
+    ) -> (Vec<(String, T)>, Vec<Unanswered>) {
+        let mut others = mesh.members();
+        others.retain(|it| !it.is_self && it.state != "left" && is_asked(it));
         let asking = others.into_iter().map(|member| async move {
             let reply = self.ask_member(member, call.clone(), time).await;
             (member.node_id.clone(), reply.and_then(|reply| parsed(&reply)))
@@ -136,6 +140,7 @@ impl Admin {
                 Err(reason) => unanswered.push(Unanswered { node_id, reason }),
             }
         }
+        unanswered.extend(mesh.left_out.clone());
         (answers, unanswered)
     }
 
@@ -202,7 +207,14 @@ impl Admin {
         }
         let mesh = self.mesh.load_full();
         let member = mesh.members.iter().find(|member| member.node_id == node);
-        let member = member.ok_or_else(|| {
+        // A leaf knows few nodes, and leaves it to its regional node to find any other.
+        let stranger = MemberView {
+            node_id: node.to_owned(),
+            state: MemberState::Alive.as_str(),
+            ..<_>::default()
+        };
+        let may_exist = self.shared.is_leaf() && node.parse::<NodeId>().is_ok();
+        let member = member.or(may_exist.then_some(&stranger)).ok_or_else(|| {
             ApiError::new(StatusCode::NOT_FOUND, format!("no node is named {node:?}"))
         })?;
         let is_metrics = request.uri().path() == "/metrics";
@@ -221,7 +233,7 @@ impl Admin {
         })
     }
 
-    async fn ask_member(
+    pub(super) async fn ask_member(
         &self,
         member: &MemberView,
         call: Call,
@@ -231,14 +243,11 @@ impl Admin {
             return Err("it is down".to_owned());
         }
         let key = member.node_id.parse::<NodeId>().map_err(|error| error.to_string())?.key();
-        let silent = match member.linked {
-            true => "it did not answer in time, or is of version 0.1.0",
-            false => "no link leads there",
+        let (way, silent) = match member.linked {
+            true => (Way::Link, "it did not answer in time, or is of version 0.1.0"),
+            false => (Way::Tunnel, "no link leads there"),
         };
-        self.remote
-            .ask(key, call, time.min(if member.linked { time } else { GATHER_TIMEOUT }))
-            .await
-            .ok_or(silent.to_owned())
+        self.remote.ask_by(way, key, call, time).await.ok_or(silent.to_owned())
     }
 }
 
@@ -255,7 +264,7 @@ pub(super) async fn route_by_node(State(admin): Shared, request: Request, next: 
     }
 }
 
-/// Passes a request that needs an issuer on to the first that is linked.
+/// Passes a request that needs an issuer on to the first that is in reach.
 pub(super) async fn route_to_issuer(
     State(admin): Shared,
     request: Request,
@@ -266,11 +275,12 @@ pub(super) async fn route_to_issuer(
     let (mesh, refusal) =
         (admin.mesh.load_full(), admin.settings.may_issue().err().filter(|_| is_passed));
     let issuers = admin.listeners.fleet().map_or(&[][..], |it| it.issuers());
-    let issuer = issuers.iter().find_map(|name| {
+    let in_reach = issuers.iter().filter_map(|name| {
         let member = mesh.members.iter().find(|it| it.node_id == name.as_str())?;
-        (member.linked && member.is_alive() && member.role.as_deref() != Some(Role::Cloud.as_str()))
+        ((member.linked || admin.shared.is_leaf()) && member.is_alive() && member.is_broker())
             .then_some(member)
     });
+    let issuer = in_reach.min_by_key(|member| !member.linked);
     let Some((refusal, issuer)) = refusal.zip(issuer) else { return Ok(next.run(request).await) };
     let (parts, body) = request.into_parts();
     let conflict = |why: &str| ApiError::new(StatusCode::CONFLICT, format!("{refusal}, {why}"));
@@ -294,7 +304,7 @@ pub(super) async fn route_to_issuer(
     }
 }
 
-fn parsed<T: DeserializeOwned>(reply: &Reply) -> Result<T, String> {
+pub(super) fn parsed<T: DeserializeOwned>(reply: &Reply) -> Result<T, String> {
     if reply.status == StatusCode::OK {
         return serde_json::from_slice(&reply.body).map_err(|error| format!("its answer: {error}"));
     }

@@ -36,6 +36,7 @@ mod topics;
 mod v2x;
 pub mod views;
 mod warnings;
+mod whole_mesh;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};

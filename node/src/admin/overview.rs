@@ -16,7 +16,7 @@ use verge_service::admin::guard::Caller;
 use verge_service::admin::page::ApiError;
 use verge_service::admin::remote::Call;
 
-use super::mesh_wide::{NodeQuery, ScopeQuery};
+use super::mesh_wide::{GATHER_TIMEOUT, NodeQuery, ScopeQuery};
 use super::{Admin, Shared};
 use crate::mesh::view::{MemberView, Position};
 
@@ -195,11 +195,13 @@ impl Overview {
 }
 
 async fn of_mesh(admin: &Admin) -> Result<Overview, ApiError> {
-    let mesh = admin.mesh.load_full();
-    let share = VEHICLES_MAX / mesh.members.iter().filter(|it| it.serves_clients()).count().max(1);
+    let mesh = admin.whole_mesh().await;
+    let members = mesh.members();
+    let share = VEHICLES_MAX / members.iter().filter(|it| it.serves_clients()).count().max(1);
+    let share = share.max(1);
     let call = Call::new(&Method::GET, format!("/api/v1/overview?vehicles={share}"));
-    let (own, (answers, unanswered)) =
-        tokio::join!(status(admin, share), admin.gather::<Overview>(&call));
+    let others = admin.gather_in::<Overview>(&mesh, MemberView::is_broker, &call, GATHER_TIMEOUT);
+    let (own, (answers, unanswered)) = tokio::join!(status(admin, share), others);
     let answers =
         answers.into_iter().filter_map(|(name, mut it)| Some((name, Ok(it.nodes.pop()?.status?))));
     let mut all: BTreeMap<_, _> =
@@ -207,7 +209,7 @@ async fn of_mesh(admin: &Admin) -> Result<Overview, ApiError> {
     all.insert(admin.node.node_id.clone(), Ok(own?));
     Ok(Overview::of(
         admin,
-        mesh.members.iter().map(|it| node(it, all.remove(&it.node_id))).collect(),
+        members.into_iter().map(|it| node(it, all.remove(&it.node_id))).collect(),
     ))
 }
 

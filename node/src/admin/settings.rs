@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 use utoipa::ToSchema;
 use verge_broker_core::shard::api::Query;
-use verge_mesh_proto::settings::Setting;
+use verge_mesh_proto::settings::{FULL_MESH_SETTINGS_MAX, Setting};
 use verge_service::access::settings::Change;
 use verge_service::admin::audit::Subject;
 use verge_service::admin::page::ApiError;
@@ -68,7 +68,12 @@ impl Admin {
     /// Signs changes and stores them. It returns when they are durable and in force here.
     pub(super) async fn issue(&self, changes: Vec<Change>) -> Result<(), ApiError> {
         let settings = Arc::clone(&self.settings);
-        self.publish_signed(blocking(move || settings.sign(changes)).await?).await
+        let max = match settings.count() + changes.len() > FULL_MESH_SETTINGS_MAX {
+            true => self.mailboxes.hub.inspect(|hub| hub.core().settings_max()).await,
+            false => Ok(FULL_MESH_SETTINGS_MAX),
+        };
+        let max = max.map_err(|_| unavailable("the node is shutting down"))?;
+        self.publish_signed(blocking(move || settings.sign_within(changes, max)).await?).await
     }
 
     /// Stores settings that this node has signed, and puts them into force.

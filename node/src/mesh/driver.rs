@@ -486,7 +486,10 @@ impl Driver {
                 return true;
             }
             HubOutput::Admin { from, bytes } => {
-                if let Some(info) = self.hub.core().info(from) {
+                let core = self.hub.core();
+                if let Some(info) =
+                    core.info(from).or_else(|| core.guests().find(|it| it.key() == from))
+                {
                     self.mailboxes.hub.pass_admin(&info.node_id, bytes);
                 }
             }

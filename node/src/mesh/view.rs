@@ -122,6 +122,11 @@ impl MemberView {
         self.state == MemberState::Alive.as_str() || self.state == MemberState::Suspect.as_str()
     }
 
+    /// Whether it is not of the cloud tier, as far as it has said.
+    pub(crate) fn is_broker(&self) -> bool {
+        self.role.as_deref() != Some(Role::Cloud.as_str())
+    }
+
     /// Whether clients may connect to it.
     #[must_use]
     pub fn serves_clients(&self) -> bool {

@@ -47,6 +47,15 @@ pub(super) fn unit(site: &Site, desk: &Node, name: &str) -> Node {
     node
 }
 
+/// A running node that others can dial.
+pub(super) fn dialled(site: &Site, desk: &Node, name: &str, [role, region]: [&str; 2]) -> Node {
+    let token = desk.ctl(["join-token", name, "--role", role, "--region", region]);
+    let (mut node, mesh) = (unit_with(site, desk, name, &token), ports::free());
+    node.mesh = Some(mesh);
+    node.args(["--mesh-listen", &mesh.to_string(), "--set", "mesh.dials_only=false"]);
+    node.started()
+}
+
 /// Waits until all these nodes have the latest revision in force.
 pub(super) fn applied(desk: &Node, nodes: &[&Node]) {
     let revision = desk.get("/api/v1/config")["revision"].clone();

@@ -6,5 +6,6 @@ mod configuration;
 mod desk;
 mod enrolment;
 mod grants;
+mod leaves;
 mod one_view;
 mod seen;

@@ -38,7 +38,7 @@ pub(super) fn judge(world: &mut World, family: Family) {
             wrong.push(format!("{name} was told that its session is gone"));
         }
     }
-    if family.is_fault_free() && !world.breaks_links() && world.served_without_owner() > 0 {
+    if family.is_fault_free() && world.served_without_owner() > 0 {
         wrong.push("a session was served without its owner, who was well".into());
     }
     for what in wrong {

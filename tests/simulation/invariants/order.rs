@@ -12,7 +12,7 @@ pub(super) fn judge(world: &mut World, family: Family) {
         // `sessions` judges its vehicles, and its worker gets late what they leave.
         return;
     }
-    let is_in_order = family.is_in_order() && !world.breaks_links();
+    let is_in_order = family.is_in_order();
     let oracle = &mut world.oracle;
     let mut swapped = Vec::new();
     for (name, receiver) in &oracle.receivers {

@@ -337,11 +337,6 @@ impl World {
         }
     }
 
-    /// Whether links break although the family has no faults.
-    pub(crate) fn breaks_links(&self) -> bool {
-        self.nodes[0].topology.breaks_links()
-    }
-
     /// What a crash is here.
     pub(crate) fn power(&self) -> Power {
         self.nodes[0].power

@@ -218,8 +218,8 @@ pub(crate) fn position(node: usize) -> String {
 
 /// The address of a node.
 pub(crate) fn addr(node: usize) -> SocketAddr {
-    let last = u8::try_from(node + 1).expect("there are few nodes");
-    SocketAddr::from(([10, 0, 0, last], 14_600))
+    let [third, last] = u16::try_from(node + 1).expect("a mesh has fewer nodes").to_be_bytes();
+    SocketAddr::from(([10, 0, third, last], 14_600))
 }
 
 impl Node {

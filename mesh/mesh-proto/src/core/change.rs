@@ -6,19 +6,20 @@
 //! | step | to a leaf | to a peer |
 //! |---|---|---|
 //! | empty | all its logs | all its logs, and then its servers' |
+//! | announce | tells its peers, which then wait for it as for a slow link | the same |
 //! | change | closes its links, and forgets other units and all routes | closes its links |
 //! | store | accepts no link until the change is on its disk | the same |
 //! | link | to its servers | to all nodes, and fetches their routes and all users |
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use verge_model::{Class, NodeKey, Now};
+use verge_model::{Class, Millis, NodeKey, Now, Role};
 
 use super::MeshCore;
 use super::topology::LinkRefusal;
 use crate::leaves::choice::Obstacle;
 use crate::leaves::stored::{Shape, StoredTopology};
-use crate::limits::{CHANGE_BACKLOG_MAX, MEMBERS_HEARD_WITHIN};
+use crate::limits::{CHANGE_ANNOUNCED_FOR, CHANGE_BACKLOG_MAX, MEMBERS_HEARD_WITHIN};
 use crate::output::LinkKind;
 use crate::regions::BEYOND;
 use crate::wire::{Mode, Reach, TopologyFrame};
@@ -27,10 +28,12 @@ use crate::wire::{Mode, Reach, TopologyFrame};
 pub(super) struct Change {
     /// Whether links are refused until the change is stored.
     is_sealed: bool,
-    /// The number of this leaf's last question to its servers, and those that have yet to answer it.
+    /// The number of this unit's last announcement, and the peers that have yet to answer it.
     round: u64,
     undrained: Option<BTreeSet<NodeKey>>,
-    /// At a server, the question of each leaf that waits.
+    /// The units that have announced a change, this one included, and until when their links may end for it.
+    announced: BTreeMap<NodeKey, Millis>,
+    /// The announcement of each unit that waits for an answer.
     drains: BTreeMap<NodeKey, Drain>,
 }
 
@@ -44,6 +47,15 @@ struct Drain {
 impl Change {
     pub(super) fn link_down(&mut self, peer: NodeKey) {
         self.drains.remove(&peer);
+    }
+
+    pub(super) fn note_announced(&mut self, unit: NodeKey, now: Millis) {
+        self.announced.retain(|_, until| now < *until);
+        self.announced.insert(unit, now + CHANGE_ANNOUNCED_FOR);
+    }
+
+    pub(super) fn is_announced(&self, unit: NodeKey, now: Millis) -> bool {
+        self.announced.get(&unit).is_some_and(|until| now < *until)
     }
 
     pub(super) fn note_drained(&mut self, server: NodeKey, round: u64) {
@@ -117,28 +129,40 @@ impl MeshCore {
         self.is_barrier_passed() && self.backlog().next().is_none()
     }
 
-    /// Whether that has also left the servers of this leaf, as far as its nodes answer. The first call asks them.
+    /// Whether all peers that answer know of the change, and the messages of this leaf have also left its servers.
+    /// The first call tells them.
     #[doc(hidden)]
-    pub fn are_servers_drained(&mut self) -> bool {
-        let is_asked = |server: &NodeKey| self.is_own_leaf() && self.answers(*server);
-        let servers = BTreeSet::from_iter(self.servers().filter(is_asked));
+    pub fn are_peers_ready(&mut self) -> bool {
+        let peers =
+            BTreeSet::from_iter(self.fx.peers(LinkKind::Fast).filter(|it| self.answers(*it)));
         let Some(change) = self.leaves.as_mut().map(|leaves| &mut leaves.change) else {
             return true;
         };
         if let Some(undrained) = &change.undrained {
-            return undrained.is_disjoint(&servers);
+            return undrained.is_disjoint(&peers);
         }
         change.round += 1;
-        let (round, is_done) = (change.round, servers.is_empty());
-        change.undrained = Some(servers.clone());
-        servers.into_iter().for_each(|to| self.send_topology(to, TopologyFrame::Drain(round)));
+        let (round, is_done) = (change.round, peers.is_empty());
+        change.undrained = Some(peers.clone());
+        peers.into_iter().for_each(|to| self.send_topology(to, TopologyFrame::Drain(round)));
         is_done
+    }
+
+    /// Whether a node is out of reach only for a change, its own or this unit's, and so will be back in a moment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_away_for_change(&self, node: NodeKey, now: Millis) -> bool {
+        let is_announced = |unit| self.leaves.iter().any(|it| it.change.is_announced(unit, now));
+        is_announced(node) || is_announced(self.own.key())
     }
 
     /// Closes all links, and refuses new ones until [`Self::unseal`]. Returns the peers that had a fast link.
     #[doc(hidden)]
     pub fn seal(&mut self, now: Now) -> Vec<NodeKey> {
-        self.leaves.iter_mut().for_each(|leaves| leaves.change.is_sealed = true);
+        if let Some(leaves) = &mut self.leaves {
+            leaves.change.is_sealed = true;
+            leaves.change.note_announced(self.own.key(), now.mono);
+        }
         let linked = self.fx.peers(LinkKind::Fast).collect();
         self.receivers.push(&mut self.fx);
         self.close_links(|_, _| true, LinkRefusal::Changing, now);
@@ -273,11 +297,15 @@ impl MeshCore {
             .filter(|(_, messages)| *messages > 0)
     }
 
-    pub(super) fn begin_drain(&mut self, leaf: NodeKey, round: u64) {
-        let nodes = BTreeSet::from_iter(self.backlog().map(|(node, _)| node));
+    /// A unit announces its change. Only a leaf's server has messages of it to pass on first.
+    pub(super) fn begin_drain(&mut self, unit: NodeKey, round: u64, now: Millis) {
+        let routes_for_it = self.own.role == Role::Regional && self.is_leaf(unit);
+        let backlog = self.backlog().filter(|_| routes_for_it);
+        let nodes = BTreeSet::from_iter(backlog.map(|(node, _)| node));
         let ends = nodes.into_iter().map(|node| (node, self.senders.ends(node))).collect();
         if let Some(leaves) = &mut self.leaves {
-            leaves.change.drains.insert(leaf, Drain { round, ends });
+            leaves.change.note_announced(unit, now);
+            leaves.change.drains.insert(unit, Drain { round, ends });
         }
     }
 
@@ -286,10 +314,14 @@ impl MeshCore {
         let Some(leaves) = self.leaves.as_mut().filter(|it| !it.change.drains.is_empty()) else {
             return;
         };
-        let mut drains = std::mem::take(&mut leaves.change.drains);
+        let (mut drains, now) = (std::mem::take(&mut leaves.change.drains), leaves.now.mono);
         drains.retain(|leaf, Drain { round, ends }| {
+            // The units of a region change at about the same time.
+            let is_gone = |node| {
+                !self.fx.established(node, LinkKind::Fast) && !self.is_away_for_change(node, now)
+            };
             while ends
-                .pop_if(|(node, ends)| !self.answers(*node) || self.senders.reached(*node, ends))
+                .pop_if(|(node, ends)| is_gone(*node) || self.senders.reached(*node, ends))
                 .is_some()
             {}
             if ends.is_empty() {

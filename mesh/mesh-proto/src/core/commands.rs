@@ -182,6 +182,7 @@ impl MeshCore {
             false => self.senders.appended(peer, class, seq, record),
         }
         self.drop_log_if_departed(peer);
+        self.drop_log_if_far_leaf(peer);
         self.settle();
     }
 
@@ -228,9 +229,10 @@ impl MeshCore {
     /// Answers with [`Output::Flushed`](crate::Output::Flushed) when whatever other nodes planned
     /// before they had the owner's routes up to `head` has reached this node. Nodes that are away
     /// are waited for until they are back, or forgotten.
-    /// For an owner in another region all regions are swept first.
+    /// For an owner in another region, or a head of no incarnation, all regions are swept first.
     pub fn flush(&mut self, owner: NodeKey, head: RouteHead, now: Now) {
-        if self.registry.is_abroad(owner) || !self.registry.is_placed(owner) {
+        let is_far = self.registry.is_abroad(owner) || !self.registry.is_placed(owner);
+        if is_far || head.incarnation == crate::internal::NO_INCARNATION {
             self.want_sweep(owner, head, now.mono);
         } else {
             self.flushes.want(owner, head);
@@ -295,7 +297,7 @@ impl MeshCore {
         bytes.len() < FRAME_BYTES_MAX && self.fx.send(to, lane, &Frame::Retained(bytes))
     }
 
-    /// Sends an admin request or response. Without a link it is dropped.
+    /// Sends an admin request or response. Without a link it is dropped, unless it is tunnelled.
     pub fn send_admin(&mut self, to: NodeKey, bytes: Bytes) {
         self.fx.send(to, Lane::Bulk, &Frame::Admin(bytes));
     }

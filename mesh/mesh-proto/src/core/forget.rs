@@ -3,6 +3,7 @@
 use verge_model::{Millis, NodeId, NodeKey};
 
 use super::MeshCore;
+use crate::config::NodeInfo;
 use crate::crdt::routes::OwnRoutes;
 use crate::output::{Lane, LinkKind, Output};
 use crate::wire::{Departure, Frame};
@@ -127,6 +128,17 @@ impl MeshCore {
         if messages > 0 {
             self.senders.forget(node, &mut self.fx);
             self.fx.push(Output::Forgotten { node, messages });
+        }
+    }
+
+    /// Drops the log for a leaf of another region. It holds only retained values and warnings that were written
+    /// while the unit was a peer, and that its regional nodes get too.
+    #[inline]
+    pub(super) fn drop_log_if_far_leaf(&mut self, node: NodeKey) {
+        let is_abroad = |info: &NodeInfo| info.region != self.own.region;
+        if self.is_leaf(node) && self.own.serves_clients() && self.info(node).is_some_and(is_abroad)
+        {
+            self.senders.forget(node, &mut self.fx);
         }
     }
 

@@ -29,6 +29,10 @@ impl MeshCore {
             }
             Ok(Some(LinkFrame::Warnings(body))) => return self.warnings = Some((peer, body)),
             Ok(Some(LinkFrame::Grant(body))) => return self.take_grant(peer, &body, now),
+            Ok(Some(LinkFrame::HeldGrants(held))) => {
+                self.take_held_grants(peer, &held);
+                Ok(())
+            }
             Ok(Some(LinkFrame::NewDisk(step))) => {
                 self.take_new_disk_step(peer, step, now.mono);
                 Ok(())

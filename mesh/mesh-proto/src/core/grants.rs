@@ -9,9 +9,10 @@ use bytes::Bytes;
 use verge_model::{Millis, NodeKey, Now, Role};
 
 use super::MeshCore;
-use crate::grants::{GRANT_PREFIX, Grants, Violation};
+use crate::grants::{Excess, GRANT_PREFIX, Grants, Violation, subject_of};
 use crate::output::{Lane, LinkKind, Output};
-use crate::wire::{Departure, LinkFrame, WillsFrame};
+use crate::settings::Setting;
+use crate::wire::{Departure, HeldGrant, LinkFrame, WillsFrame};
 use crate::{MemberState, NodeInfo};
 
 /// How long after a regional node's return the Wills of its absence may still arrive.
@@ -88,11 +89,61 @@ impl MeshCore {
 
     #[cold]
     pub(super) fn take_grant(&mut self, peer: NodeKey, body: &[u8], now: Now) {
-        if let Ok(setting) = postcard::from_bytes(body) {
+        let Ok(setting) = postcard::from_bytes::<Setting>(body) else { return };
+        // A leaf cannot tell an outdated grant of a node that it does not know.
+        let is_believed = self.settings.copies.is_none()
+            || self.is_grant_source(peer)
+            || subject_of(&setting.key).is_some_and(|node| node.key() == peer);
+        if is_believed && self.settings.takes(&setting) {
             self.settings.receive(peer, setting, &mut self.fx);
             self.close_revoked(now);
             self.settle();
         }
+    }
+
+    /// Checks a handshake. A grant that may just not have arrived is no violation.
+    pub(super) fn admit_by_grant(&self, info: &NodeInfo) -> Result<(), Excess> {
+        let is_behind = || {
+            self.own.role == Role::Rsu
+                && self.servers().next().is_some()
+                && !self.servers().any(|server| self.settings.has_matched(server))
+        };
+        match self.grants().lacks(info) && (self.settings.copies.is_some() || is_behind()) {
+            true if self.grants().is_enforced() => Err(Excess::Missing),
+            true => Ok(()),
+            false => self.grants().admit(info),
+        }
+    }
+
+    /// A fast link is established. A leaf says which grants it holds.
+    pub(super) fn grants_link_up(&mut self, peer: NodeKey) {
+        if self.settings.copies.is_some() && self.is_grant_source(peer) {
+            let (grants, own) = (Arc::clone(&self.settings.grants), self.own.key());
+            let needs = |node| {
+                node == own || self.membership.info(node).is_some() || grants.is_for_a_server(node)
+            };
+            self.settings.follow_grants(peer, needs, &mut self.fx);
+        }
+    }
+
+    pub(super) fn take_held_grants(&mut self, leaf: NodeKey, held: &[HeldGrant]) {
+        self.settings.take_held_grants(leaf, held, &mut self.fx);
+        let listed = self.membership.infos().map(NodeInfo::key);
+        let mut needed = Vec::from_iter(listed.filter(|node| self.is_listed_to(*node, leaf)));
+        needed.extend(self.leaves.iter().flat_map(|leaves| leaves.pairs.of(leaf)));
+        needed.into_iter().chain([leaf]).for_each(|node| self.share_grant(leaf, node));
+        self.settings.share_grant(leaf, &self.own.node_id, &mut self.fx);
+    }
+
+    /// Call it before a leaf is told of a node that it may link to.
+    pub(super) fn share_grant(&mut self, leaf: NodeKey, node: NodeKey) {
+        if let Some(info) = self.membership.info(node) {
+            self.settings.share_grant(leaf, &info.node_id, &mut self.fx);
+        }
+    }
+
+    fn is_grant_source(&self, peer: NodeKey) -> bool {
+        self.greeted.get(&peer).is_some_and(|info| info.role != Role::Rsu)
     }
 
     pub(super) fn may_relay(&self, node: NodeKey) -> bool {

@@ -37,6 +37,7 @@ impl MeshCore {
             .for_each(|it| self.place_contact(it));
         for node in Vec::from_iter(self.membership.infos().map(NodeInfo::key)) {
             self.review_reach(node);
+            self.drop_log_if_far_leaf(node);
         }
         self.settle();
     }

@@ -169,6 +169,7 @@ impl MeshCore {
 
     /// Reports this node's links to these nodes.
     pub(super) fn list(&mut self, to: NodeKey, nodes: Vec<NodeKey>) {
+        nodes.iter().for_each(|node| self.share_grant(to, *node));
         for part in nodes.chunks(ROSTER_LISTINGS_MAX) {
             self.send_roster(to, part.iter().map(|node| self.own_listing(*node)).collect());
         }
@@ -178,6 +179,7 @@ impl MeshCore {
     pub(super) fn list_to_all(&mut self, node: NodeKey) {
         let (listing, linked) = (self.own_listing(node), self.fx.peers(LinkKind::Fast));
         for to in Vec::from_iter(linked.filter(|to| self.is_listed_to(node, *to))) {
+            self.share_grant(to, node);
             self.send_roster(to, vec![listing.clone()]);
         }
     }
@@ -197,6 +199,9 @@ impl MeshCore {
                 || listing.info.as_ref().is_some_and(|info| info.key() != node)
             {
                 continue;
+            }
+            if let Some(leaves) = self.leaves.as_mut().filter(|_| listing.is_changing) {
+                leaves.change.note_announced(node, now.mono);
             }
             if listing.has_departed && self.is_own_leaf() {
                 self.membership.set_neighbour(node, false, now.mono, &mut self.fx);
@@ -340,7 +345,7 @@ impl MeshCore {
 
     /// Whether a server reports its link to `node` to `peer`: to its leaves the nodes that they link to, and
     /// its leaves to all other nodes.
-    fn is_listed_to(&self, node: NodeKey, peer: NodeKey) -> bool {
+    pub(super) fn is_listed_to(&self, node: NodeKey, peer: NodeKey) -> bool {
         let (Some(of), Some(to)) = (self.membership.info(node), self.membership.info(peer)) else {
             return false;
         };
@@ -371,6 +376,8 @@ impl MeshCore {
             version: self.membership.version_of(node),
             neighbours_max: self.membership.neighbours_max(node),
             has_departed: self.membership.has_departed(node),
+            is_changing: report.reach == Reach::Unlinked
+                && self.leaves.iter().any(|leaves| leaves.change.is_announced(node, now)),
             reach: report.reach,
             silent_ms: report.silent_ms(now),
         }

@@ -132,7 +132,7 @@ impl MeshCore {
             .and_then(|()| if is_copy { Err(COPIED.into()) } else { Ok(()) })
             .and_then(|()| self.check_modes(ours, theirs).map_err(|it| it.to_string()))
             .and_then(|()| self.membership.check(peer, &hello.info))
-            .and_then(|()| self.grants().admit(&hello.info).map_err(|it| it.to_string()))
+            .and_then(|()| self.admit_by_grant(&hello.info).map_err(|it| it.to_string()))
             .and_then(|()| self.check_life(key, kind, &hello.info, now));
         if let Err(reason) = accepted {
             if reason.starts_with(TWINS) && self.twins.len() < MEMBERS_MAX {
@@ -242,6 +242,7 @@ impl MeshCore {
         }
         self.greeted.insert(peer, info);
         if kind == LinkKind::Fast {
+            self.grants_link_up(peer);
             self.leaf_link_up(peer);
             self.topology_link_up(peer, now.mono);
             self.fx.send(peer, Lane::Control, &Frame::Service(self.service));

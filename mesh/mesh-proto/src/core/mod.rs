@@ -16,7 +16,8 @@
 //! Call `add_routes` with the subscriptions of restored sessions before the first `handle_link_up`.
 //! Otherwise peers briefly drop those routes.
 
-pub(crate) mod change;
+pub(crate) mod capacity;
+mod change;
 pub(crate) mod channels;
 mod clocks;
 mod commands;

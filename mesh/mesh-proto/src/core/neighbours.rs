@@ -97,7 +97,6 @@ impl MeshCore {
         if self.is_own_leaf() && self.is_own_server(peer) {
             self.send_neighbours(peer, Neighbours::Wanted(leaves.neighbours_max));
         } else if self.membership.is_leaf(peer) {
-            self.tell_neighbours(peer);
             self.review_pairs();
         }
     }
@@ -109,6 +108,8 @@ impl MeshCore {
                     self.list_to_all(peer);
                     self.review_pairs();
                 }
+                // The leaf has said by now which of their grants it holds.
+                self.tell_neighbours(peer);
             }
             Neighbours::Chosen(listings) if self.is_own_leaf() && self.is_own_server(peer) => {
                 if self.accepts_relay(peer) {
@@ -127,6 +128,18 @@ impl MeshCore {
             let due = leaves.now.mono + CHOOSE_AFTER + CHOOSE_AFTER_EACH * members;
             leaves.pairs.due.get_or_insert(due);
         }
+    }
+
+    /// A unit has become a leaf or a peer. Its neighbours have let it go, so they are told again even if it is back
+    /// before the next choice.
+    pub(super) fn pair_again(&mut self, unit: NodeKey) {
+        if let Some(pairs) = self.leaves.as_mut().map(|leaves| &mut leaves.pairs) {
+            let neighbours = pairs.of.remove(&unit).unwrap_or_default();
+            for neighbour in neighbours {
+                pairs.of.entry(neighbour).and_modify(|theirs| theirs.retain(|it| *it != unit));
+            }
+        }
+        self.review_pairs();
     }
 
     pub(super) fn choose_pairs(&mut self, now: Millis) {
@@ -181,7 +194,8 @@ impl MeshCore {
             return;
         };
         if self.fx.established(leaf, LinkKind::Fast) {
-            let listings = chosen.iter().map(|node| self.reach_listing(*node)).collect();
+            let listings = Vec::from_iter(chosen.iter().map(|node| self.reach_listing(*node)));
+            listings.iter().for_each(|listing| self.share_grant(leaf, listing.node));
             self.send_neighbours(leaf, Neighbours::Chosen(listings));
         }
     }

@@ -100,7 +100,7 @@ impl MeshCore {
                 }
                 let first = Sought::since(now.mono);
                 let seek = sought.entry((peer, kind)).or_insert(first);
-                let owes = self.owes(peer, kind);
+                let owes = self.owes(peer, kind) || self.is_away_for_change(peer, now.mono);
                 let after = if owes { RELAY_AFTER_OWED } else { RELAY_AFTER };
                 let opens = state == LinkState::Greeting;
                 let waits = now.mono.since(seek.since) < after
@@ -108,6 +108,9 @@ impl MeshCore {
                     || (opens && now.mono.since(seek.asked) < RELAY_OPENING)
                     || (opens && !self.fx.is_relayed(peer, kind));
                 unanswered += usize::from(waits && opens && self.fx.is_relayed(peer, kind));
+                if owes && now.mono.since(seek.since) < after {
+                    self.relay_due = self.relay_due.min(seek.since + after);
+                }
                 if !waits {
                     due.push((!owes, seek.asked, peer, kind));
                 }

@@ -1,4 +1,4 @@
-//! Carries frames about sessions between nodes that have no link, through the servers of [leaves](crate::leaves).
+//! Carries frames about sessions, and admin requests, between nodes that have no link, through the servers of [leaves](crate::leaves).
 //!
 //! There is no handshake, so a handover between two leaves takes no round trip more than over a link. Servers
 //! are trusted to name the sender, as they are for the messages that they route.
@@ -98,7 +98,7 @@ impl MeshCore {
         };
         if let Some(next) = next {
             let routed = Routed { hops: hops + 1, ..routed };
-            self.fx.send_encoded(next, Lane::Control, <LinkFrame>::Routed(routed).encode());
+            self.fx.send_encoded(next, routed.lane(), <LinkFrame>::Routed(routed).encode());
         }
     }
 
@@ -116,6 +116,7 @@ impl MeshCore {
         let Self { registry, fx, .. } = self;
         match frame {
             Frame::Handover(bytes) => fx.push(Output::Handover { from, bytes }),
+            Frame::Admin(bytes) => fx.push(Output::Admin { from, bytes }),
             Frame::Trail(frame) => fx.push(Output::Trail { from, frame }),
             Frame::LookupAsk(ask) => registry.handle_ask(from, ask, now.mono, fx),
             Frame::LookupReply(reply) => registry.handle_reply(from, reply, fx),

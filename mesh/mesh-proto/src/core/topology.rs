@@ -34,6 +34,8 @@ pub(super) enum LinkRefusal {
         "the mesh has over {LEAVES_BESIDE_RELEASES_MAX} leaves, which earlier releases do not know: upgrade the node"
     )]
     TooManyLeaves,
+    #[error("the mesh has more filters or settings than earlier releases take: upgrade the node")]
+    TooLarge,
 }
 
 #[derive(Debug)]
@@ -46,6 +48,8 @@ pub(super) struct Topology {
     verdicts: BTreeMap<NodeKey, Verdict>,
     /// Whether this unit is to become a leaf if it is none, or a peer if it is one.
     pub(super) wants_change: bool,
+    /// Whether all units are leaves, as far as this server knows.
+    pub(super) has_only_leaves: bool,
     /// Whether it would know of its region's servers.
     has_heard: bool,
     /// Whether this leaf has had no server among its members since it last linked to one.
@@ -78,6 +82,7 @@ impl Topology {
             obstacle: Some(Obstacle::Behind),
             verdicts,
             wants_change: false,
+            has_only_leaves: false,
             has_heard: stored.is_leaf(),
             is_orphan: false,
             greetings,
@@ -179,6 +184,8 @@ impl MeshCore {
             Err(LinkRefusal::Leaf)
         } else if theirs == Mode::Unaware && leaves() > LEAVES_BESIDE_RELEASES_MAX {
             Err(LinkRefusal::TooManyLeaves)
+        } else if theirs == Mode::Unaware && self.exceeds_full_mesh() {
+            Err(LinkRefusal::TooLarge)
         } else {
             Ok(())
         }
@@ -316,9 +323,7 @@ impl MeshCore {
                 };
                 self.list(peer, units.into_iter().take(MEMBERS_MAX).filter(differs).collect());
             }
-            TopologyFrame::Drain(round) if self.own.role == Role::Regional => {
-                self.begin_drain(peer, round);
-            }
+            TopologyFrame::Drain(round) if is_unit => self.begin_drain(peer, round, now),
             TopologyFrame::Drained(round) => leaves.change.note_drained(peer, round),
             TopologyFrame::Unlike(_) | TopologyFrame::Drain(_) => self.counters.frames_stray += 1,
         }
@@ -340,6 +345,7 @@ impl MeshCore {
             if is_leaf {
                 // It has emptied its logs for this node, and needs none of its routes.
                 self.own_routes.forget(node);
+                self.drop_log_if_far_leaf(node);
                 self.regions.logs().for_each(|routes| routes.forget(node));
                 self.registry.note_leaf(node);
                 self.sweeps.forget(node);
@@ -353,9 +359,12 @@ impl MeshCore {
             self.refresh_homes();
             self.place_contact(node);
             self.review_reach(node);
-            self.review_pairs();
+            self.pair_again(node);
             self.announce_change(node);
             self.membership.link_down(node, now, &self.fx);
+            if self.relays && self.is_away_for_change(node, now) {
+                self.relay_due = now;
+            }
         }
     }
 
@@ -387,6 +396,7 @@ impl MeshCore {
         let obstacle = choice::obstacle(&voters, self.is_joining());
         let is_news = Verdict::of(obstacle) != Verdict::of(topology.obstacle);
         self.leaves.iter_mut().for_each(|leaves| leaves.topology.obstacle = obstacle);
+        self.review_capacity(obstacle.is_none());
         let wants_change = match self.own.role {
             Role::Rsu if own.is_leaf => self.wants_to_be_peer(),
             Role::Rsu => self.obstacle_to_leaf().is_none(),

@@ -25,6 +25,24 @@ pub const GRANT_PREFIX: &str = "node-grant/";
 /// Signing the grant again instead could undo another issuer's change.
 pub const DRAINED_PREFIX: &str = "node-drained/";
 
+/// The last deleted grant of the node named after it, under which it may still have a backlog.
+#[doc(hidden)]
+pub const DELETED_GRANT_PREFIX: &str = "node-grant-deleted/";
+
+/// Whether a key has one of the three prefixes. A leaf has only a few of those.
+#[doc(hidden)]
+#[must_use]
+pub fn is_about_a_grant(key: &str) -> bool {
+    [GRANT_PREFIX, DRAINED_PREFIX, DELETED_GRANT_PREFIX].iter().any(|it| key.starts_with(it))
+}
+
+/// The node whose grant in force a key is part of.
+#[doc(hidden)]
+#[must_use]
+pub fn subject_of(key: &str) -> Option<NodeId> {
+    key.strip_prefix(GRANT_PREFIX).or_else(|| key.strip_prefix(DRAINED_PREFIX))?.parse().ok()
+}
+
 /// Characters that are kept of a violation's description.
 const DETAIL_CHARS_MAX: usize = 200;
 
@@ -97,14 +115,34 @@ impl Grants {
 
     /// Puts a verified setting into effect, if it concerns grants.
     pub fn apply(&self, setting: &Setting) {
-        let named = |prefix| setting.key.strip_prefix(prefix)?.parse::<NodeId>().ok();
-        if let Some(node) = named(REVOKED_NODE_PREFIX) {
+        let revoked = setting.key.strip_prefix(REVOKED_NODE_PREFIX);
+        if let Some(Ok(node)) = revoked.map(str::parse::<NodeId>) {
             self.offenders.lock().remove(&node.key());
         }
-        let Some(node) = named(GRANT_PREFIX).or_else(|| named(DRAINED_PREFIX)) else { return };
+        let Some(node) = subject_of(&setting.key) else { return };
         self.offenders.lock().remove(&node.key());
         self.table.write().apply(node, setting);
         self.changed();
+    }
+
+    /// A leaf has no more use for a node's grant.
+    pub(crate) fn forget(&self, node: NodeKey) {
+        let mut table = self.table.write();
+        table.grants.remove(&node);
+        table.stamps.remove(&node);
+        drop(table);
+        self.changed();
+    }
+
+    /// Whether a node's grant is for a regional node or the cloud tier. Every leaf has those.
+    #[doc(hidden)]
+    pub fn is_for_a_server(&self, node: NodeKey) -> bool {
+        self.table.read().grants.get(&node).is_some_and(|(_, grant)| grant.role != Role::Rsu)
+    }
+
+    /// Whether a node needs a grant, and has none here.
+    pub(crate) fn lacks(&self, info: &NodeInfo) -> bool {
+        matches!(self.check(info), Err(Excess::Missing))
     }
 
     /// Whether anything is checked.

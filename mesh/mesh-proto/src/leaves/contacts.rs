@@ -251,6 +251,7 @@ mod tests {
             version: 0,
             neighbours_max: None,
             has_departed: false,
+            is_changing: false,
             reach: Reach::Linked,
             silent_ms: 0,
         };

@@ -34,17 +34,21 @@ impl StoredTopology {
     /// Reads the row.
     ///
     /// # Errors
-    /// The store cannot be read.
+    /// The store or the row cannot be read. A leaf that took itself for a peer would lack routes.
     pub fn load(store: &dyn Store, is_unit: bool) -> Result<Self, StoreError> {
         let Some(row) = store.get(Family::Meta, TOPOLOGY.prefix)? else {
             let is_upgraded = store.members().next().transpose()?.is_some();
             let shape = if is_unit && !is_upgraded { Shape::New } else { Shape::Peer };
             return Ok(Self { shape, is_upgraded, ..Self::default() });
         };
-        // An empty row says only that the mesh has leaves.
-        let shape = if is_unit { Shape::Leaf } else { Shape::Peer };
-        let stored = postcard::from_bytes(&row).unwrap_or(Self { shape, ..Self::default() });
-        Ok(if is_unit { stored } else { Self { shape, ..stored } })
+        let unreadable =
+            |_| StoreError::Io { detail: "the row of the topology is unreadable".into() };
+        let stored = match row.is_empty() {
+            // It says only that the mesh has leaves.
+            true => Self { shape: Shape::Leaf, ..Self::default() },
+            false => postcard::from_bytes(&row).map_err(unreadable)?,
+        };
+        Ok(if is_unit { stored } else { Self { shape: Shape::Peer, ..stored } })
     }
 
     /// Whether the node starts as a leaf.
@@ -92,5 +96,14 @@ mod tests {
         store.commit(&[batch], false).unwrap();
         let as_leaf = [true, false].map(|is_unit| StoredTopology::load(&store, is_unit).unwrap());
         assert_eq!(as_leaf.map(|it| it.is_leaf()), [true, false]);
+    }
+
+    #[test]
+    fn an_unreadable_row_is_an_error() {
+        let (store, mut batch) = (MemoryStore::new(&"n".parse().unwrap(), 1), Batch::new());
+        let key = KeyBuf::from_slice(TOPOLOGY.prefix);
+        batch.push(Op::Put { family: Family::Meta, key, value: vec![9].into() });
+        store.commit(&[batch], false).unwrap();
+        assert!(StoredTopology::load(&store, true).is_err());
     }
 }

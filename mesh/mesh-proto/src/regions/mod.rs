@@ -3,8 +3,8 @@
 //! Within a region every node knows every route. Between regions only `regional` nodes exchange
 //! routes, as the union of their region's filters ([`cover`]). To the rest of its region, a
 //! regional node advertises the filters wanted elsewhere ([`beyond`]), in at most
-//! [`BEYOND_FILTERS_MAX`](crate::BEYOND_FILTERS_MAX) filters. A roadside unit's state is therefore
-//! bounded by the size of its region, not of the whole mesh.
+//! [`BEYOND_FILTERS_MAX`](crate::BEYOND_FILTERS_MAX) filters. The routes at a roadside unit are
+//! therefore bounded by the size of its region, and those at a [leaf](crate::leaves) by its neighbours.
 //!
 //! ```text
 //!         region A                                    region B
@@ -97,6 +97,8 @@ pub(crate) struct Regions {
     ways: Ways,
     /// Links or speakers are not as they were.
     touched: bool,
+    /// Whether no unit holds the routes of its region.
+    is_for_servers: bool,
 }
 
 impl Regions {
@@ -115,6 +117,7 @@ impl Regions {
             known: known.collect(),
             ways: Ways::of(own.key()),
             touched: false,
+            is_for_servers: false,
         }
     }
 
@@ -250,6 +253,17 @@ impl Regions {
         self.union.as_ref().map_or((0, 0), |union| union.routes.overflown())
     }
 
+    /// See [`OwnRoutes::set_for_servers`].
+    pub(crate) fn set_for_servers(&mut self, is_for_servers: bool) {
+        self.is_for_servers = is_for_servers;
+        self.union.iter_mut().for_each(|union| union.routes.set_for_servers(is_for_servers));
+    }
+
+    /// How many filters of this region are told to others.
+    pub(crate) fn union_len(&self) -> usize {
+        self.union.as_ref().map_or(0, |union| union.routes.told())
+    }
+
     /// What this node tells others of regions.
     pub(crate) fn logs(&mut self) -> impl Iterator<Item = &mut OwnRoutes> {
         let union = self.union.iter_mut().map(|union| &mut union.routes);
@@ -276,6 +290,7 @@ impl Regions {
                 if asked == Asked::Union && self.union.is_none() {
                     fx.keep_routes();
                     self.union = Some(Summary::new(self.incarnation, routes()));
+                    self.set_for_servers(self.is_for_servers);
                 }
                 self.asked.insert(key, (asked, resync.head));
                 return Ok(());

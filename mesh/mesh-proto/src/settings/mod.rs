@@ -15,10 +15,11 @@
 //! Settings(page)   ─▶
 //! ```
 //!
-//! A leaf leaves [personal] settings out of this exchange.
+//! A leaf leaves [personal] settings and [grants](grant_copies) out of this exchange.
 //!
 //! The core reads two kinds of key itself: [`REVOKED_NODE_PREFIX`] and [grants](crate::grants).
 
+mod grant_copies;
 mod on_demand;
 pub(crate) mod personal;
 mod setting;
@@ -35,6 +36,7 @@ use serde::{Deserialize, Serialize};
 use verge_model::internal::personal::Kind;
 use verge_model::{Millis, NodeId, NodeKey};
 
+use self::grant_copies::GrantCopies;
 use self::personal::{Copies, Watchers};
 pub use self::setting::{Authority, KEY_BYTES_MAX, Setting, VALUE_BYTES_MAX};
 use self::table::{BUCKETS, Scope, Table};
@@ -42,8 +44,12 @@ use crate::effects::Effects;
 use crate::output::{Lane, LinkKind};
 use crate::wire::Frame;
 
-/// Most settings, including removals.
-pub const SETTINGS_MAX: usize = 250_000;
+/// Most settings, including removals: a user and rules for each of a million vehicles, and as many removals.
+pub const SETTINGS_MAX: usize = 4_000_000;
+
+/// Most settings of a mesh in which some unit holds them all. Earlier releases take no more.
+#[doc(hidden)]
+pub const FULL_MESH_SETTINGS_MAX: usize = 250_000;
 
 /// The start of a key that revokes the node named after it. No node links with a revoked node or
 /// accepts its changes.
@@ -102,7 +108,7 @@ pub(crate) struct Settings {
     /// Changes that the driver has not taken yet.
     changed: VecDeque<Setting>,
     must_announce: bool,
-    /// Whether that is also for a setting that is not personal.
+    /// Whether that is also for a setting that every leaf has.
     has_common_change: bool,
     /// At a leaf that gets personal settings on demand.
     pub(crate) copies: Option<Box<Copies>>,
@@ -112,6 +118,7 @@ pub(crate) struct Settings {
     pub(crate) watchers: Option<Box<Watchers>>,
     /// The linked peers that are such leaves.
     on_demand: BTreeSet<NodeKey>,
+    grant_copies: GrantCopies,
     announce_from: Millis,
     /// Whether this node is a roadside unit.
     pub(crate) is_unit: bool,
@@ -153,6 +160,10 @@ impl Settings {
         }
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.table.len()
+    }
+
     pub(crate) fn is_revoked(&self, node: NodeKey) -> bool {
         self.revoked.contains(&node)
     }
@@ -171,6 +182,7 @@ impl Settings {
         }
         if self.must_announce && self.announce_from <= now {
             (self.must_announce, self.announce_from) = (false, now + ANNOUNCE_PERIOD);
+            self.tell_held_grants(fx);
             let is_common = std::mem::take(&mut self.has_common_change);
             let peers =
                 fx.peers(LinkKind::Fast).filter(|it| is_common || self.scope(*it) == Scope::All);
@@ -209,7 +221,10 @@ impl Settings {
             if let Some(watchers) = self.watchers.as_mut().filter(|_| is_personal) {
                 watchers.note_change(self.table.get(&setting.key), &setting, fx);
             }
-            self.has_common_change |= !is_personal;
+            if let Some(node) = crate::grants::subject_of(&setting.key) {
+                self.grant_copies.note_change(&node, &setting, !self.table.has(&setting.key), fx);
+            }
+            self.has_common_change |= Scope::Common.covers(&setting.key);
             setting.store(&mut fx.batch);
             let kept = self.keep(setting);
             self.changed.push_back(kept);
@@ -280,8 +295,8 @@ impl Settings {
         }
     }
 
-    /// Whether a setting is news, and is not one that this node gets only on demand.
-    fn takes(&self, setting: &Setting) -> bool {
+    /// Whether a setting is news, and is not one that this node gets only by watching it.
+    pub(crate) fn takes(&self, setting: &Setting) -> bool {
         self.table.is_superseded_by(setting)
             && (self.copies.is_none() || Kind::of(&setting.key).is_none())
     }

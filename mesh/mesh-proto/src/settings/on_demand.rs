@@ -87,6 +87,7 @@ impl Settings {
 
     pub(super) fn end_on_demand(&mut self, peer: NodeKey) {
         self.on_demand.remove(&peer);
+        self.grant_copies.link_down(peer);
         self.watchers.iter_mut().for_each(|watchers| watchers.link_down(peer));
         self.copies.iter_mut().for_each(|copies| copies.link_down(peer));
     }

@@ -20,8 +20,14 @@ pub(super) const PAGE_BYTES: usize = 16 * 1024;
 pub(super) enum Scope {
     #[default]
     All,
-    /// All but the personal ones.
+    /// Those that every leaf has: all but personal ones and grants.
     Common,
+}
+
+impl Scope {
+    pub(super) fn covers(self, key: &str) -> bool {
+        self == Self::All || Kind::of(key).is_none() && !crate::grants::is_about_a_grant(key)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -38,21 +44,21 @@ struct Bucket {
     settings: BTreeMap<String, (u64, Setting)>,
     /// The exclusive or of the hashes.
     digest: u64,
-    /// That of the personal ones alone.
-    personal_digest: u64,
+    /// That of [`Scope::Common`].
+    common_digest: u64,
 }
 
 impl Bucket {
     fn digest(&self, scope: Scope) -> u64 {
         match scope {
             Scope::All => self.digest,
-            Scope::Common => self.digest ^ self.personal_digest,
+            Scope::Common => self.common_digest,
         }
     }
 
     fn toggle(&mut self, key: &str, hash: u64) {
         self.digest ^= hash;
-        self.personal_digest ^= Kind::of(key).map_or(0, |_| hash);
+        self.common_digest ^= if Scope::Common.covers(key) { hash } else { 0 };
     }
 }
 
@@ -154,8 +160,7 @@ impl Table {
         let keys = (Bound::Excluded(after), Bound::Unbounded);
         let range = self.buckets.get(&bucket).map(|bucket| bucket.settings.range::<str, _>(keys));
         let all = range.into_iter().flatten();
-        all.filter(move |(key, _)| scope == Scope::All || Kind::of(key).is_none())
-            .map(|(_, entry)| entry)
+        all.filter(move |(key, _)| scope.covers(key)).map(|(_, entry)| entry)
     }
 }
 

@@ -2,14 +2,15 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use verge_model::NodeKey;
+use verge_model::{NodeId, NodeKey};
 
 use super::frame::{
-    BEGUN, HANDOVER, LOOKUP_ASK, LOOKUP_REPLY, REGISTRY_ACK, REGISTRY_PUT, SUPERSEDED, TAKEN_OVER,
-    TRAIL,
+    ADMIN, BEGUN, HANDOVER, LOOKUP_ASK, LOOKUP_REPLY, REGISTRY_ACK, REGISTRY_PUT, SUPERSEDED,
+    TAKEN_OVER, TRAIL,
 };
 use crate::config::NodeInfo;
 use crate::leaves::choice::{Stance, Verdict};
+use crate::output::Lane;
 
 /// How well a node is reached. Better is greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -34,6 +35,8 @@ pub(crate) struct Listing {
     pub(crate) neighbours_max: Option<u8>,
     /// Whether it was decommissioned.
     pub(crate) has_departed: bool,
+    /// Whether it has announced a change between leaf and peer.
+    pub(crate) is_changing: bool,
     pub(crate) reach: Reach,
     /// For how long the node has not been [`Reach::Linked`].
     pub(crate) silent_ms: u64,
@@ -46,6 +49,14 @@ pub(crate) enum Neighbours {
     Wanted(u8),
     /// To the leaf, on each new link and when they change.
     Chosen(Vec<Listing>),
+}
+
+/// A node whose grant a leaf holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HeldGrant {
+    pub(crate) node: NodeId,
+    /// That of the settings which make it up.
+    pub(crate) hash: u64,
 }
 
 /// How units become leaves, and peers again.
@@ -61,7 +72,8 @@ pub(crate) enum TopologyFrame {
     /// To a server, on each new link: the sender takes these units for leaves if it is none, and for peers if
     /// it is one. The server lists those of which it knows better.
     Unlike(Vec<NodeKey>),
-    /// To a server: a leaf asks when the messages that it has sent have reached their nodes.
+    /// To every peer: a unit is about to close its links for a change. A leaf's server answers when the leaf's
+    /// messages have reached their nodes.
     Drain(u64),
     Drained(u64),
 }
@@ -79,6 +91,11 @@ pub(crate) struct Routed {
 }
 
 impl Routed {
+    /// An admin frame may be large, and must not hold up handovers.
+    pub(crate) fn lane(&self) -> Lane {
+        if self.frame.first() == Some(&ADMIN) { Lane::Bulk } else { Lane::Control }
+    }
+
     /// The frame that an encoded one carries.
     pub(super) fn frame_in(bytes: &[u8]) -> Option<&[u8]> {
         let (.., frame) =
@@ -87,21 +104,28 @@ impl Routed {
     }
 }
 
-/// Whether an encoded frame may be [`Routed`]: it concerns one session, and needs no state of a link.
+/// The first byte of an admin frame whose two ends authenticate each other. Servers carry no other, because they
+/// could name any sender.
+#[doc(hidden)]
+pub const TUNNELLED_ADMIN: u8 = 0x7f;
+
+/// Whether an encoded frame may be [`Routed`]: it needs no state of a link.
 pub(crate) fn may_be_routed(frame: &[u8]) -> bool {
     matches!(
-        frame.first().copied(),
-        Some(
-            HANDOVER
-                | TRAIL
-                | LOOKUP_ASK
-                | LOOKUP_REPLY
-                | REGISTRY_PUT
-                | REGISTRY_ACK
-                | SUPERSEDED
-                | BEGUN
-                | TAKEN_OVER
-        )
+        frame,
+        [ADMIN, TUNNELLED_ADMIN, ..]
+            | [
+                HANDOVER
+                    | TRAIL
+                    | LOOKUP_ASK
+                    | LOOKUP_REPLY
+                    | REGISTRY_PUT
+                    | REGISTRY_ACK
+                    | SUPERSEDED
+                    | BEGUN
+                    | TAKEN_OVER,
+                ..
+            ]
     )
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::frame::{decode, encode};
-use super::{Frame, Listing, Neighbours, Routed, TopologyFrame, WireError};
+use super::{Frame, HeldGrant, Listing, Neighbours, Routed, TopologyFrame, WireError};
 
 // These continue the kinds of `frame.rs`. A node that does not know one skips the frame.
 const WALL_CLOCK: u8 = 36;
@@ -18,6 +18,7 @@ pub(super) const LEAF: u8 = 53;
 const PERSONAL: u8 = 54;
 const NEIGHBOURS: u8 = 55;
 const TOPOLOGY: u8 = 56;
+const HELD_GRANTS: u8 = 57;
 
 /// A step of the exchange in `core/new_disk.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,8 +40,10 @@ pub(crate) enum LinkFrame<B = Bytes> {
     WallClock(B),
     /// The repair of V2X warnings.
     Warnings(B),
-    /// The sender's grant, as a setting.
+    /// The sender's grant, as a setting. A leaf is also sent those of other nodes.
     Grant(B),
+    /// The grants that a leaf holds.
+    HeldGrants(Vec<HeldGrant>),
     NewDisk(NewDiskStep),
     /// The exchange in `core/first_routes.rs`.
     AbsentRoutes(B),
@@ -69,6 +72,7 @@ impl<B: AsRef<[u8]>> LinkFrame<B> {
             Self::Routed(routed) => return encode(ROUTED, routed),
             Self::Neighbours(neighbours) => return encode(NEIGHBOURS, neighbours),
             Self::Topology(frame) => return encode(TOPOLOGY, frame),
+            Self::HeldGrants(held) => return encode(HELD_GRANTS, held),
             Self::WallClock(body) => (&[WALL_CLOCK], body),
             Self::Warnings(body) => (&[WARNINGS], body),
             Self::Leaf(body) => (&[LEAF], body),
@@ -96,6 +100,7 @@ impl LinkFrame {
             [ROUTED, ..] => Some(Self::Routed(decode(ROUTED, &bytes[1..])?)),
             [NEIGHBOURS, ..] => Some(Self::Neighbours(decode(NEIGHBOURS, &bytes[1..])?)),
             [TOPOLOGY, ..] => Some(Self::Topology(decode(TOPOLOGY, &bytes[1..])?)),
+            [HELD_GRANTS, ..] => Some(Self::HeldGrants(decode(HELD_GRANTS, &bytes[1..])?)),
             [LEAF, ..] => Some(Self::Leaf(bytes.slice(1..))),
             [PERSONAL, ..] => Some(Self::Personal(bytes.slice(1..))),
             [GRANT, ..] => Some(Self::Grant(bytes.slice(1..))),

@@ -25,7 +25,10 @@ pub use frame::{
 };
 pub(crate) use hello::{Features, Mode};
 pub use hello::{Hello, Received, RouteHead};
-pub(crate) use leaves::{Listing, Neighbours, Reach, Routed, TopologyFrame, may_be_routed};
+pub use leaves::TUNNELLED_ADMIN;
+pub(crate) use leaves::{
+    HeldGrant, Listing, Neighbours, Reach, Routed, TopologyFrame, may_be_routed,
+};
 pub(crate) use link_frame::{LinkFrame, NewDiskStep};
 pub use registry::{
     Beginning, BucketDigests, BucketKeys, BucketTags, GroupDigests, LookupAsk, LookupReply,

@@ -211,7 +211,7 @@ impl Hub {
             return Some(Stage::Routing);
         }
         // A subscriber's node that is slow must not keep the whole unit waiting.
-        if !is_emptied || !self.core.are_servers_drained() && !is_late {
+        if !is_emptied || !self.core.are_peers_ready() && !is_late {
             return None;
         }
         let linked = self.core.seal(now);

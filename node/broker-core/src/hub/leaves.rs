@@ -140,6 +140,7 @@ impl Hub {
         };
         match event {
             ContactEvent::Reached(node) => {
+                self.absences.end(node);
                 self.shared.silences.end(node);
                 self.refresh_peers();
                 self.mail_all(|| Mail::PeerUp(node));
@@ -148,11 +149,7 @@ impl Hub {
             ContactEvent::Silent(node, silence) => {
                 _ = self.shared.silences.begin(node, since(silence))
             }
-            ContactEvent::Unreached(node, silence) => {
-                self.shared.silences.begin(node, since(silence));
-                self.refresh_peers();
-                self.mail_all(|| Mail::PeerDown(node));
-            }
+            ContactEvent::Unreached(node, silence) => self.note_absent(node, since(silence), now),
             ContactEvent::Changed(node) => {
                 if let Part::Server(server) = &mut self.part {
                     self.core.routes_of(node).for_each(|it| server.groups.note_routes([&*it]));
@@ -160,6 +157,7 @@ impl Hub {
                 self.refresh_peers();
             }
             ContactEvent::Dropped(node) => {
+                self.absences.end(node);
                 self.shared.silences.end(node);
                 self.shared.peer_clocks.forget(node);
                 self.refresh_peers();

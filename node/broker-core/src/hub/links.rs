@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use verge_mesh_proto::LinkKind;
-use verge_model::{Mutation, NodeId, NodeKey, Now};
+use verge_model::{Millis, Mutation, NodeId, NodeKey, Now};
 
 use super::Hub;
 use crate::shard::api::Mail;
@@ -30,6 +30,7 @@ impl Hub {
 
     /// Frames can be sent to the peer.
     pub(super) fn linked(&mut self, peer: NodeKey, now: Now) {
+        self.absences.end(peer);
         self.note_heard(peer);
         self.note_versions();
         self.reset_leaf_link(peer);
@@ -53,11 +54,24 @@ impl Hub {
             return self
                 .with_components(now, |all, cx| all.handle_link_down(peer, LinkKind::Fast, cx));
         }
-        self.shared.silences.begin(peer, now.mono);
+        self.note_absent(peer, now.mono, now);
         self.with_components(now, |all, cx| all.handle_link_down(peer, LinkKind::Fast, cx));
         self.set_reachable(peer, false);
+    }
+
+    /// No frame has reached a node since that time.
+    pub(super) fn note_absent(&mut self, node: NodeKey, since: Millis, now: Now) {
+        let is_back_soon = self.core.is_away_for_change(node, now.mono);
+        match is_back_soon && self.absences.hide(node, since, now.mono) {
+            true => self.refresh_peers(),
+            false => self.tell_absent(node, since),
+        }
+    }
+
+    pub(super) fn tell_absent(&mut self, node: NodeKey, since: Millis) {
+        self.shared.silences.begin(node, since);
         self.refresh_peers();
-        self.mail_all(|| Mail::PeerDown(peer));
+        self.mail_all(|| Mail::PeerDown(node));
     }
 
     /// Groups choose among nodes in reach.
@@ -77,7 +91,7 @@ impl Hub {
     pub fn note_unanswered(&mut self, peer: NodeKey, time: Option<std::time::Duration>, now: Now) {
         match time {
             Some(time) => {
-                let since = verge_model::Millis(now.mono.0.saturating_sub(time.as_millis() as u64));
+                let since = Millis(now.mono.0.saturating_sub(time.as_millis() as u64));
                 if self.shared.silences.begin(peer, since) {
                     self.cut_off.ask();
                 }

@@ -8,6 +8,7 @@
 //! are written in one batch, so a link is exactly-once across any crash. The hub takes custody,
 //! which lets the sender trim its log, when that batch is durable.
 
+mod absences;
 mod afar;
 pub mod api;
 mod catch_up;
@@ -109,6 +110,7 @@ pub struct Hub {
     cut_off: cut_off::Review,
     part: leaves::Part,
     change: change::Change,
+    absences: absences::HiddenAbsences,
     /// Only a leaf has it.
     lending: Option<Box<neighbours::Lending>>,
     /// Set only by a driver of the released interface.
@@ -171,6 +173,7 @@ impl Hub {
             planner: Planner::of_hub(&shared),
             part: leaves::Part::Peer,
             change: <_>::default(),
+            absences: <_>::default(),
             lending: None,
             deliveries: (0..config.shards).map(|_| Vec::new()).collect(),
             promise: config.promise,
@@ -471,6 +474,9 @@ impl Hub {
         if let Some(recent) = &mut self.planner.recent {
             recent.handle_timeout(&self.shared, now, &mut self.batch);
         }
+        for (node, since) in self.absences.take_overdue(now.mono) {
+            self.tell_absent(node, since);
+        }
         self.take_deferred(now);
         self.take_back_timeout(now);
         self.watch_buddy(now);
@@ -491,6 +497,7 @@ impl Hub {
             .chain(self.reports.due)
             .chain(self.own_sessions_due())
             .chain(self.change.due)
+            .chain(self.absences.poll_timeout())
             .chain(self.lending.as_ref().and_then(|lending| lending.poll_timeout()))
             .fold(own, Millis::min);
         self.core.poll_timeout().min(own)

@@ -71,11 +71,15 @@ impl Planner {
         };
         let name = message.topic.as_str();
         let is_served = |group: &str| groups.iter().any(|served| &**served == group);
+        // That stays open until a change is over, and later messages may be queued here already.
+        let is_left_to_older_segment =
+            |no| shared.leaves.is_changing() && shared.arrivals.is_bringing(no, name);
         let is_due = |found: &Match| match &found.share {
             Some(group) => !is_served(group.as_str()),
             None => {
                 !sessions.contains(&found.session.0)
                     && shared.arrivals.brought_along(found.session, name)
+                    && !is_left_to_older_segment(found.session)
             }
         };
         let client = || shared.places.area_of_message(&message, extent.position);

@@ -11,7 +11,9 @@ use verge_access::directory::Directory;
 use verge_config::Config;
 use verge_mesh::prover::RelayProver;
 use verge_mesh::{IdentitySource, Links, MeshIdentity};
-use verge_mesh_proto::settings::{Authority, REVOKED_NODE_PREFIX, SETTINGS_MAX, Setting};
+use verge_mesh_proto::settings::{
+    Authority, FULL_MESH_SETTINGS_MAX, REVOKED_NODE_PREFIX, SETTINGS_MAX, Setting,
+};
 use verge_model::NodeId;
 use verge_runtime::clock::wall;
 
@@ -180,11 +182,31 @@ impl Settings {
     /// # Errors
     /// This node may not issue settings, or a limit would be exceeded.
     pub fn sign(&self, changes: Vec<Change>) -> Result<Vec<Setting>, String> {
+        self.sign_within(changes, FULL_MESH_SETTINGS_MAX)
+    }
+
+    /// How many keys there are, with the removed ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.known.lock().keys.len()
+    }
+
+    /// Like [`Self::sign`], in a mesh that can have `mesh_max` settings.
+    #[doc(hidden)]
+    pub fn sign_within(
+        &self,
+        changes: Vec<Change>,
+        mesh_max: usize,
+    ) -> Result<Vec<Setting>, String> {
         self.may_issue()?;
+        let max = if self.issuers.initial.is_some() { mesh_max } else { SETTINGS_MAX };
         let mut known = self.known.lock();
         let added = changes.iter().filter(|(key, _)| !known.keys.contains_key(key)).count();
-        if known.keys.len() + added > SETTINGS_MAX {
-            return Err(format!("there would be more than {SETTINGS_MAX} settings"));
+        if added > 0 && known.keys.len() + added > max {
+            let more = "; a regional node can issue more while all units are leaves";
+            let more = if max < SETTINGS_MAX { more } else { "" };
+            return Err(format!("there would be more than {max} settings{more}"));
         }
         let replaced = changes.iter().filter_map(|(key, _)| Some(known.keys.get(key)?.0)).max();
         let least = replaced.map_or(0, |stamp| stamp.saturating_add(STAMP_STEP));

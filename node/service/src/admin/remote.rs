@@ -1,4 +1,4 @@
-//! Admin requests between nodes, over the mesh's links.
+//! Admin requests between nodes, over the mesh's links or through a [tunnel](super::tunnel).
 //!
 //! Any node can thus show the whole mesh, without knowing other nodes' admin addresses or
 //! credentials. The asking node has checked its caller's role. The answering node serves only the
@@ -22,18 +22,27 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use verge_broker_types::report::logged;
 use verge_config::Config;
 use verge_config::security::AdminRole;
+use verge_mesh_proto::relay_proof::Prover;
+use verge_mesh_proto::wire::TUNNELLED_ADMIN;
 use verge_model::{NodeId, NodeKey};
 use verge_runtime::clock::{rfc3339, wall};
 
 use super::audit::{Audit, Entry, Subject};
 use super::guard::{Caller, Standing};
 use super::page::ApiError;
+use super::tunnel::{Event, Tunnels};
 
 /// Largest body of a request or response.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Frames that wait for the admin thread: an answer from each node of a large mesh. More are dropped.
+/// Frames that wait for the admin thread. More are dropped.
 const INBOX_MAX: usize = 1_024;
+
+/// Calls of this node that await their replies, so that those fit into the inbox. More wait.
+const ASKING_MAX: usize = 512;
+
+/// How long a tunnel may take to open.
+const OPENING_MAX: Duration = Duration::from_secs(2);
 
 /// Requests of other nodes that run at once. More get 429.
 const SERVING_MAX: usize = 16;
@@ -103,7 +112,21 @@ pub struct Remote {
     audit: std::sync::OnceLock<Arc<Audit>>,
     next_id: AtomicU64,
     waiting: Mutex<BTreeMap<(NodeKey, u64), oneshot::Sender<Reply>>>,
+    asking: Semaphore,
+    own: NodeKey,
+    tunnels: Mutex<Option<Tunnels>>,
+    /// The calls that wait for a tunnel to each node.
+    opening: Mutex<BTreeMap<NodeKey, Vec<oneshot::Sender<()>>>>,
     frames: Mutex<Option<mpsc::Receiver<(NodeId, Bytes)>>>,
+}
+
+/// How a frame gets to another node.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Way {
+    Link,
+    /// Through regional nodes.
+    Tunnel,
 }
 
 /// Where the mesh's thread puts the frames of other nodes.
@@ -162,6 +185,10 @@ impl Remote {
             // A reply to a call from before a restart must match none.
             next_id: AtomicU64::new(rand::random()),
             waiting: Mutex::default(),
+            asking: Semaphore::new(ASKING_MAX),
+            own: config.node.id.key(),
+            tunnels: Mutex::default(),
+            opening: Mutex::default(),
             frames: Mutex::new(Some(frames)),
         };
         (Arc::new(this), Inbox(inbox))
@@ -169,11 +196,33 @@ impl Remote {
 
     /// Another node's reply; `None` if there was none within `time`.
     pub async fn ask(&self, node: NodeKey, call: Call, time: Duration) -> Option<Reply> {
+        self.ask_by(Way::Link, node, call, time).await
+    }
+
+    /// Lets this node open and accept tunnels.
+    #[doc(hidden)]
+    pub fn prove_with(&self, prover: Arc<dyn Prover>) {
+        *self.tunnels.lock() = Some(Tunnels::new(self.own, prover));
+    }
+
+    /// Like [`Self::ask`]. `time` begins when the call is sent.
+    #[doc(hidden)]
+    pub async fn ask_by(
+        &self,
+        way: Way,
+        node: NodeKey,
+        call: Call,
+        time: Duration,
+    ) -> Option<Reply> {
+        let _place = self.asking.acquire().await.ok()?;
+        if way == Way::Tunnel {
+            self.open_tunnel(node).await?;
+        }
         let (id, (reply, replied)) =
             (self.next_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
         self.waiting.lock().insert((node, id), reply);
         let _waiting = Waiting(self, (node, id));
-        self.send(node, &Frame::Call(id, call));
+        self.send(way, node, &Frame::Call(id, call));
         tokio::time::timeout(time, replied).await.ok()?.ok()
     }
 
@@ -199,6 +248,11 @@ impl Remote {
         while let Some(frames) = &mut frames
             && let Some((from, bytes)) = frames.recv().await
         {
+            let (way, bytes) = match *bytes {
+                [TUNNELLED_ADMIN, ..] => (Way::Tunnel, self.take_tunnelled(&from, &bytes[1..])),
+                _ => (Way::Link, Some(bytes)),
+            };
+            let Some(bytes) = bytes else { continue };
             match postcard::from_bytes(&bytes) {
                 Ok(Frame::Reply(id, reply)) => {
                     if let Some(waiting) = self.waiting.lock().remove(&(from.key(), id)) {
@@ -216,7 +270,7 @@ impl Remote {
                                     .into_response()
                             }
                         };
-                        this.send(from.key(), &Frame::Reply(id, Reply::of(response).await));
+                        this.send(way, from.key(), &Frame::Reply(id, Reply::of(response).await));
                     });
                 }
                 Err(error) => tracing::debug!(%from, %error, "an admin frame is not understood"),
@@ -303,10 +357,51 @@ impl Remote {
             || (self.issuers.is_empty() && path != QUERY_PATH)
     }
 
-    fn send(&self, node: NodeKey, frame: &Frame) {
-        if let Ok(bytes) = postcard::to_stdvec(frame) {
-            (self.transmit)(node, bytes.into());
+    fn send(&self, way: Way, node: NodeKey, frame: &Frame) {
+        let Ok(bytes) = postcard::to_stdvec(frame).map(Bytes::from) else { return };
+        // Under the lock, so that a tunnel's frames leave in the order of their numbers.
+        let mut tunnels = self.tunnels.lock();
+        let bytes = match (way, frame) {
+            (Way::Link, _) => Some(bytes),
+            (Way::Tunnel, Frame::Call(..)) => {
+                tunnels.as_mut().and_then(|it| it.seal_call(node, bytes))
+            }
+            (Way::Tunnel, Frame::Reply(..)) => {
+                tunnels.as_mut().and_then(|it| it.seal_reply(node, bytes))
+            }
+        };
+        bytes.into_iter().for_each(|bytes| (self.transmit)(node, bytes));
+    }
+
+    async fn open_tunnel(&self, node: NodeKey) -> Option<()> {
+        let (ready, is_ready) = oneshot::channel();
+        {
+            let (mut tunnels, mut opening) = (self.tunnels.lock(), self.opening.lock());
+            let check = tunnels.as_mut()?.check(node).ok()?;
+            opening.retain(|_, calls| {
+                calls.retain(|call| !call.is_closed());
+                !calls.is_empty()
+            });
+            opening.entry(node).or_default().push(ready);
+            (self.transmit)(node, check);
         }
+        tokio::time::timeout(OPENING_MAX, is_ready).await.ok()?.ok()
+    }
+
+    /// The call or reply that a tunnel's frame carries.
+    fn take_tunnelled(&self, from: &NodeId, frame: &[u8]) -> Option<Bytes> {
+        let mut tunnels = self.tunnels.lock();
+        match tunnels.as_mut()?.handle(from, frame) {
+            Ok(Event::Frame(bytes)) => return Some(bytes),
+            Ok(Event::Send(bytes)) => (self.transmit)(from.key(), bytes),
+            Ok(Event::Ready) => {
+                let calls = self.opening.lock().remove(&from.key());
+                calls.into_iter().flatten().for_each(|call| _ = call.send(()));
+            }
+            Ok(Event::Ignored) => {}
+            Err(cause) => tracing::warn!(%from, %cause, "a node without a link is not authentic"),
+        }
+        None
     }
 }
 

@@ -21,7 +21,7 @@ use super::rollout::{ASK_PERIOD, Rank, Report, RolloutView, Verdict};
 use super::routes::ROLLOUT_PATH;
 use super::state::Trial;
 use super::status::ConfigState;
-use super::{Cause, Fleet, FleetError, Host};
+use super::{Cause, Fleet, FleetError, Host, way_to};
 use crate::admin::remote::Call;
 use crate::telemetry::LOG_VARIABLE;
 
@@ -204,8 +204,9 @@ async fn tell(
     for issuer in issuer.map_or(fleet.issuers(), std::slice::from_ref) {
         if issuer == fleet.node() {
             return Some((issuer.clone(), fleet.order(issuer, report).ok()?));
-        } else if host.linked().contains(issuer) {
-            let reply = host.remote().ask(issuer.key(), call.clone(), ANSWER_TIMEOUT).await?;
+        } else if let Some(way) = way_to(host, issuer) {
+            let reply =
+                host.remote().ask_by(way, issuer.key(), call.clone(), ANSWER_TIMEOUT).await?;
             // An earlier release refuses the route.
             if reply.status != 403 {
                 return Some((issuer.clone(), serde_json::from_slice(&reply.body).ok()?));

@@ -12,7 +12,7 @@ use verge_runtime::idle::Pace;
 use verge_storage::{LogBounds, LogKey};
 
 use super::routes::DRAINED_PATH;
-use super::{Fleet, Host};
+use super::{Fleet, Host, way_to};
 use crate::admin::remote::Call;
 
 const LOOK: Duration = Duration::from_secs(1);
@@ -78,13 +78,9 @@ pub(super) async fn confirm(fleet: &Fleet, host: &dyn Host) {
     while fleet.issuers().contains(fleet.node()) {
         looks.tick().await;
         for (node, stamp) in fleet.grants.draining() {
-            if !host.linked().contains(&node) {
-                continue;
-            }
-            let reply = host
-                .remote()
-                .ask(node.key(), Call::new(&Method::GET, DRAINED_PATH), ANSWER_TIMEOUT)
-                .await;
+            let Some(way) = way_to(host, &node) else { continue };
+            let call = Call::new(&Method::GET, DRAINED_PATH);
+            let reply = host.remote().ask_by(way, node.key(), call, ANSWER_TIMEOUT).await;
             let change =
                 (format!("{DRAINED_PREFIX}{node}"), Some(stamp.to_be_bytes().to_vec().into()));
             if reply.and_then(|it| serde_json::from_slice(&it.body).ok()) == Some(stamp)

@@ -24,7 +24,7 @@ use super::{Cause, Fleet, FleetError, Host, KEY_PREFIX, trust};
 use crate::admin::audit::Entry;
 
 const TOKENS: &str = "tokens.json";
-const TOKENS_MAX: usize = 4_096;
+const TOKENS_MAX: usize = 16_384;
 /// How long after its expiry a token is still told apart from a wrong one.
 const TOKEN_MEMORY: Duration = Duration::from_secs(30 * 86_400);
 /// The part of a certificate's life after which it is replaced on request. Nodes ask a little later.
@@ -207,7 +207,9 @@ impl Issuer {
                 )
             }
         };
-        let settings = fleet.settings.lock().values().cloned().collect();
+        let is_leaf =
+            grant.role == Role::Rsu && !fleet.issuers().contains(node) && host.has_leaves().await;
+        let settings = fleet.first_settings(is_leaf.then_some(node));
         Ok(Credentials {
             chains,
             authorities: identity.authorities_pem(),

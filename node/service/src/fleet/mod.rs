@@ -47,7 +47,9 @@ use verge_config::Config;
 use verge_config::fleet::GrantMode;
 use verge_config::internal::Configuration;
 use verge_mesh::Links;
-use verge_mesh_proto::grants::{DRAINED_PREFIX, GRANT_PREFIX, Grant, Grants};
+use verge_mesh_proto::grants::{
+    DRAINED_PREFIX, GRANT_PREFIX, Grant, Grants, is_about_a_grant, subject_of,
+};
 use verge_mesh_proto::settings::{REVOKED_NODE_PREFIX, Setting};
 use verge_model::NodeId;
 use verge_runtime::clock::instant;
@@ -65,10 +67,10 @@ pub use self::rollout::RolloutView;
 pub use self::token::{TokenArgs, TokenView};
 use self::trust::{CA_PREFIX, CRL_PREFIX};
 use crate::access::settings::{Change, Issuers};
-use crate::admin::remote::Remote;
+use crate::admin::remote::{Remote, Way};
 
 /// The last deleted grant of the node named after it, under which it may still have a backlog.
-pub const DELETED_GRANT_PREFIX: &str = "node-grant-deleted/";
+pub const DELETED_GRANT_PREFIX: &str = verge_mesh_proto::grants::DELETED_GRANT_PREFIX;
 
 /// The fingerprint of the present key of the node named after it, a space, and its enrolment in seconds since 1970.
 const KEY_PREFIX: &str = "node-key/";
@@ -102,6 +104,18 @@ pub trait Host: Send + Sync + 'static {
     /// The members to which it has both links.
     fn linked(&self) -> Vec<NodeId>;
 
+    /// The members that are up, and to which it has no link. Regional nodes may carry requests there.
+    #[doc(hidden)]
+    fn unlinked(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
+    /// Whether a new unit becomes a leaf, unless its own key says otherwise.
+    #[doc(hidden)]
+    fn has_leaves(&self) -> Pin<Box<dyn Future<Output = bool> + '_>> {
+        Box::pin(async { false })
+    }
+
     /// Its requests to other nodes.
     fn remote(&self) -> &Remote;
 
@@ -122,6 +136,12 @@ pub trait Host: Send + Sync + 'static {
     fn is_drained(&self) -> bool {
         false
     }
+}
+
+/// How a request gets to a member; `None` if it is down.
+fn way_to(host: &dyn Host, node: &NodeId) -> Option<Way> {
+    let linked = host.linked().contains(node).then_some(Way::Link);
+    linked.or_else(|| host.unlinked().contains(node).then_some(Way::Tunnel))
 }
 
 /// One node's part.
@@ -309,6 +329,17 @@ impl Fleet {
 
     fn value(&self, prefix: &str, node: &NodeId) -> Option<bytes::Bytes> {
         self.settings.lock().get(&format!("{prefix}{node}"))?.value.clone()
+    }
+
+    /// The settings that a node needs before its first link. A `leaf` gets no grants of other units.
+    fn first_settings(&self, leaf: Option<&NodeId>) -> Vec<Setting> {
+        let is_needed = |setting: &&Setting| {
+            let Some(leaf) = leaf.filter(|_| is_about_a_grant(&setting.key)) else { return true };
+            subject_of(&setting.key).is_some_and(|node| {
+                node == *leaf || setting.value.is_none() || self.grants.is_for_a_server(node.key())
+            })
+        };
+        self.settings.lock().values().filter(is_needed).cloned().collect()
     }
 
     /// Whether a node is revoked by name.

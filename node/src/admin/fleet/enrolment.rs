@@ -129,8 +129,13 @@ pub(super) async fn delete_join_token(State(admin): Shared, Path(name): Path<Str
 pub(super) async fn grants(
     State(admin): Shared,
     Query(page): Query<PageQuery>,
-) -> Json<Page<NodeGrant>> {
-    Json(Page::of(admin.shared.grants.all().into_iter().collect(), page).map(|(node, it)| {
+) -> Result<Json<Page<NodeGrant>>, ApiError> {
+    if admin.access.directory().holds_only_copies() {
+        let why =
+            "this unit has only the grants of the nodes that it links to: ask a regional node";
+        return Err(super::conflict(why));
+    }
+    Ok(Json(Page::of(admin.shared.grants.all().into_iter().collect(), page).map(|(node, it)| {
         NodeGrant {
             node_id: node.to_string(),
             grant: GrantFields {
@@ -148,7 +153,7 @@ pub(super) async fn grants(
                 .map(|it| it.map_or("anywhere".to_owned(), area_text))
                 .collect(),
         }
-    }))
+    })))
 }
 
 /// Sign or change a node's grant

@@ -94,6 +94,17 @@ impl Host for Admin {
             .collect()
     }
 
+    fn unlinked(&self) -> Vec<NodeId> {
+        let mesh = self.mesh.load();
+        let members = mesh.members.iter().filter(|it| !it.is_self && !it.linked && it.is_alive());
+        members.filter_map(|it| it.node_id.parse().ok()).collect()
+    }
+
+    fn has_leaves(&self) -> Pin<Box<dyn Future<Output = bool> + '_>> {
+        let topology = self.mailboxes.hub.inspect(|hub| hub.core().topology());
+        Box::pin(async { topology.await.ok().flatten().is_some_and(|it| it.leaves > 0) })
+    }
+
     fn remote(&self) -> &Remote {
         &self.remote
     }

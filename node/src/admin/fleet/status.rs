@@ -120,8 +120,9 @@ impl Admin {
 
     async fn fleet_nodes(&self, caller: &Caller) -> Result<Vec<FleetNode>, ApiError> {
         caller.may_ask_peers()?;
+        let mesh = self.whole_mesh().await;
         let (call, asked) = (Call::new(&Method::GET, "/api/v1/status"), wall().0);
-        let (answers, unanswered) = self.gather_from(|_| true, &call, GATHER_TIMEOUT).await;
+        let (answers, unanswered) = self.gather_in(&mesh, |_| true, &call, GATHER_TIMEOUT).await;
         let mut answers: BTreeMap<String, Status> = answers.into_iter().collect();
         answers.insert(self.node.node_id.clone(), self.own_status().await?);
         let mut errors: BTreeMap<_, _> =
@@ -161,7 +162,7 @@ impl Admin {
                 status: answer,
             }
         };
-        Ok(self.mesh.load().members.iter().map(node).collect())
+        Ok(mesh.members().into_iter().map(node).collect())
     }
 }
 

@@ -12,7 +12,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::limits::{ROUTE_COVERS_MAX, ROUTES_EXACT_MAX, ROUTES_PER_ORIGIN_MAX};
+use crate::limits::{
+    FULL_MESH_ROUTES_MAX, ROUTE_COVERS_MAX, ROUTES_EXACT_MAX, ROUTES_PER_ORIGIN_MAX,
+};
 
 /// What has to be done for a filter that is wanted.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,9 +34,20 @@ pub(super) struct Overflow {
     /// For how many each stands. One that is wanted itself is among `filters`, as its own cover.
     covers: BTreeMap<Arc<str>, usize>,
     untold: usize,
+    /// Whether only servers are told, so that the limit is not [`FULL_MESH_ROUTES_MAX`].
+    pub(super) is_for_servers: bool,
 }
 
 impl Overflow {
+    fn told_max(&self) -> usize {
+        if self.is_for_servers { ROUTES_PER_ORIGIN_MAX } else { FULL_MESH_ROUTES_MAX }
+    }
+
+    /// How many filters are told as they are.
+    pub(super) fn exact_max(&self) -> usize {
+        self.told_max() - (ROUTES_PER_ORIGIN_MAX - ROUTES_EXACT_MAX)
+    }
+
     /// Finds a place for a filter beside `told` others.
     pub(super) fn add(
         &mut self,
@@ -53,8 +66,9 @@ impl Overflow {
             return Place::Known;
         }
         // The very last place is for what covers most.
-        let fits = |text: &str| told + usize::from(text != "#") < ROUTES_PER_ORIGIN_MAX;
-        if told < ROUTES_EXACT_MAX || (is_group(filter) && fits(filter)) {
+        let (told_max, exact_max) = (self.told_max(), self.exact_max());
+        let fits = |text: &str| told + usize::from(text != "#") < told_max;
+        if told < exact_max || (is_group(filter) && fits(filter)) {
             return Place::Tell(Arc::clone(filter));
         }
         for (cover, is_widest) in covers_of(filter).into_iter().flatten().zip([false, true]) {
@@ -63,7 +77,7 @@ impl Overflow {
                 continue;
             }
             if self.covers.is_empty() {
-                tracing::warn!(%cover, "more than {ROUTES_EXACT_MAX} filters: other nodes get wider routes, and forward messages that have no subscriber");
+                tracing::warn!(%cover, "more than {exact_max} filters: other nodes get wider routes, and forward messages that have no subscriber");
             }
             if !is_new && !self.is_cover(&cover) {
                 self.cover(&cover, &cover);
@@ -72,7 +86,7 @@ impl Overflow {
             return if is_new { Place::Tell(cover) } else { Place::Kept };
         }
         if self.untold == 0 {
-            tracing::error!(%filter, "more than {ROUTES_PER_ORIGIN_MAX} filters: other nodes get no route for this one and similar ones, and forward nothing for them");
+            tracing::error!(%filter, "more than {told_max} filters: other nodes get no route for this one and similar ones, and forward nothing for them");
         }
         self.untold += 1;
         self.filters.insert(Arc::clone(filter), None);
@@ -151,7 +165,8 @@ mod tests {
 
     impl Origin {
         fn with(others: usize) -> Self {
-            Self { others, told: BTreeSet::new(), overflow: Overflow::default() }
+            let overflow = Overflow { is_for_servers: true, ..Overflow::default() };
+            Self { others, told: BTreeSet::new(), overflow }
         }
 
         /// What is told for it.
@@ -198,6 +213,16 @@ mod tests {
             assert_eq!(origin.overflow.remove(filter), Some(withdrawn.map(Arc::from)), "{filter}");
         }
         assert_eq!(origin.overflow.remove("b/2"), None);
+    }
+
+    #[test]
+    fn units_are_told_no_more_than_earlier_releases_take() {
+        let mut origin = Origin::with(950_000);
+        assert_eq!(origin.add("a/1").as_deref(), Some("a/1"));
+        origin.overflow.is_for_servers = false;
+        assert_eq!(origin.add("b/1").as_deref(), Some("b/#"));
+        let groups = (0..).map_while(|group| origin.add(&format!("$share/{group}/x"))).count();
+        assert!(950_002 + groups <= 1_000_000);
     }
 
     #[test]

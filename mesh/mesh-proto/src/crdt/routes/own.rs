@@ -13,7 +13,7 @@ use crate::crdt::window::Window;
 use crate::effects::Effects;
 use crate::limits::{
     ROUTE_BYTES_IN_FLIGHT, ROUTE_FRAME_BYTES, ROUTE_OPS_IN_FLIGHT, ROUTE_OPS_KEPT,
-    ROUTES_EXACT_MAX, SNAPSHOT_CHUNKS_IN_FLIGHT,
+    SNAPSHOT_CHUNKS_IN_FLIGHT,
 };
 use crate::output::Lane;
 use crate::wire::{Frame, RouteChange, RouteChunk, RouteHead, RouteOps};
@@ -94,6 +94,16 @@ impl OwnRoutes {
         }
     }
 
+    /// Sets whether only servers are told. Filters that have a cover by then keep it.
+    pub(crate) fn set_for_servers(&mut self, is_for_servers: bool) {
+        self.overflow.is_for_servers = is_for_servers;
+    }
+
+    /// How many filters are told.
+    pub(crate) fn told(&self) -> usize {
+        self.filters.len()
+    }
+
     /// Wants a filter; `false`: it is wanted already.
     pub(crate) fn add(&mut self, filter: impl Into<Arc<str>>, since: Millis) -> bool {
         let filter = filter.into();
@@ -116,7 +126,7 @@ impl OwnRoutes {
         let mut filters = filters.into_iter().peekable();
         if self.head == 0 {
             let mut told: Vec<(Arc<str>, Wanted)> = Vec::new();
-            while told.len() < ROUTES_EXACT_MAX
+            while told.len() < self.overflow.exact_max()
                 && let Some(filter) =
                     filters.next_if(|next| told.last().is_none_or(|(last, _)| last < next))
             {

@@ -22,7 +22,7 @@ use verge_model::{ClientKey, Incarnation, NodeKey};
 use super::registry::Registry;
 use super::table::group_of;
 use crate::effects::Effects;
-use crate::limits::{BEGUN_FRAME, BEGUN_MAX};
+use crate::limits::{BEGUN_FRAME, BEGUN_MAX, BEGUN_PER_LEAF};
 use crate::output::{Lane, LinkKind, Output};
 use crate::wire::{Beginning, Frame, SessionName};
 
@@ -36,13 +36,16 @@ pub(super) struct Begun {
     left: VecDeque<Beginning>,
     /// Which life of each member was told all this.
     told: BTreeMap<NodeKey, Incarnation>,
+    /// The leaves of this server's region, for each of which it remembers more.
+    leaves: usize,
 }
 
 impl Begun {
     /// Takes note of a session; gives the client's last one.
     fn note(&mut self, hash: u64, node: NodeKey, session: u64) -> Option<(NodeKey, u64)> {
         let older = self.older.remove(&hash);
-        if self.recent.len() >= BEGUN_MAX / 2 && !self.recent.contains_key(&hash) {
+        let room = BEGUN_MAX + self.leaves * BEGUN_PER_LEAF;
+        if self.recent.len() >= room / 2 && !self.recent.contains_key(&hash) {
             self.older = std::mem::take(&mut self.recent);
         }
         self.recent.insert(hash, (node, session)).or(older)
@@ -62,6 +65,11 @@ impl Begun {
 }
 
 impl Registry {
+    /// This server's region has so many leaves.
+    pub(crate) fn make_room_for(&mut self, leaves: usize) {
+        self.begun.leaves = leaves;
+    }
+
     /// A new session begins at this node.
     pub(crate) fn session_begun(&mut self, begun: SessionName, fx: &mut Effects) {
         let frame = Frame::Begun(begun.clone());
@@ -128,7 +136,9 @@ impl Registry {
                 session: *session,
             })
             .collect();
-        known.sort_unstable_by_key(|beginning| beginning.hash);
+        // No stream holds a whole city's. Leaves name their clients to each server themselves.
+        known.sort_unstable_by_key(|it| (fx.routing.leaves.contains(&it.node), it.hash));
+        known.truncate(BEGUN_MAX);
         for some in known.chunks(BEGUN_FRAME) {
             fx.send(peer, Lane::Bulk, &Frame::Beginnings(some.to_vec()));
         }

@@ -130,6 +130,7 @@ impl Shard {
         let by = named.filter(|by| by.node != self.config.node).map_or(told, |by| by.max(told));
         let claim = self.claim_after(&session.client, by.max(session.claim));
         let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.note_own_sendings();
         let older = std::mem::replace(&mut session.claim, claim);
         session.outbound.set_ids(claim.epoch, 0);
         let moves = session.moving.change();

@@ -6,14 +6,12 @@
 //! segments close, so a slow clock causes a detour but loses no message.
 
 use verge_mesh_proto::RouteHead;
+use verge_mesh_proto::internal::NO_INCARNATION;
 use verge_model::{Mutation, Now};
 
 use crate::leaves::{Lineage, Served};
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo};
-
-/// No incarnation has this number: a head of it names a session whose sweep is asked for, and no routes.
-const NO_INCARNATION: verge_model::Incarnation = 0;
 
 impl Shard {
     /// A session has come, and said nothing of its routes yet.

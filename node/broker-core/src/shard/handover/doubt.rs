@@ -25,6 +25,7 @@ use verge_storage::key::LANE_IMPORTED;
 
 use super::machine::SegmentEvent;
 use super::segment::Segment;
+use super::senders::Senders;
 use super::state::Moves;
 use crate::shard::handover::held_packets::HeldPackets;
 
@@ -33,6 +34,8 @@ use crate::shard::handover::held_packets::HeldPackets;
 pub(crate) struct Doubt {
     /// Where QoS 2 messages came from while some segment was unheard. One entry for each at most.
     pub(super) origins: FxHashMap<MessageId, Origin>,
+    /// Who gave those in flight their packet ids, for as long.
+    pub(super) senders: Senders,
     /// Set while the client may have been served by a node of which no segment is known.
     pub(super) resume: Option<Resume>,
     /// When the session was read after a restart, unless a rival was learnt of since. The client had
@@ -88,6 +91,7 @@ impl Doubt {
     pub(super) const fn none() -> Self {
         Self {
             origins: FxHashMap::with_hasher(rustc_hash::FxBuildHasher),
+            senders: Senders::NONE,
             resume: None,
             restored_at: None,
             held: HeldPackets::new(),
@@ -151,15 +155,6 @@ impl Moves {
             }
             Some(Origin::Direct | Origin::Recent) => false,
             None => is_imported && self.unheard().next().is_some(),
-        }
-    }
-
-    /// The segment that a QoS 2 message was pulled from while another was unheard.
-    pub(super) fn pulled_from(&self, name: MessageId) -> Option<Claim> {
-        if let Origin::Segment { log, .. } = self.doubt.origins.get(&name)? {
-            Some(*log)
-        } else {
-            None
         }
     }
 

@@ -257,7 +257,7 @@ impl Shard {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let Some(moves) = session.moving.kept() else { return };
         if moves.unheard().next().is_none() {
-            moves.doubt.origins = <_>::default();
+            (moves.doubt.origins, moves.doubt.senders) = <_>::default();
         }
         if !moves.awaits_ids() {
             moves.doubt.unanswered = 0;

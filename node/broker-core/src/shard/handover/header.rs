@@ -11,6 +11,7 @@ use verge_warnings::holders;
 use super::machine::{MoveEvent, SegmentEvent};
 use super::receipts::{Observed, Receipt, Slot};
 use super::sealed::SealedLogs;
+use super::senders::Senders;
 use crate::record::will_to_record;
 use crate::shard::session::{Session, cursor_of};
 use crate::shared::NodeShared;
@@ -23,6 +24,7 @@ pub(super) struct Trailer {
     /// Whether the client may have had newer messages than those that still wait for it.
     is_disordered: bool,
     had_rival: bool,
+    senders: Senders,
 }
 
 /// A header that has come while the client waits.
@@ -54,7 +56,12 @@ pub(super) fn encode(session: &mut Session, claim: Claim, shared: &NodeShared, n
     let is_waiting = !session.outbound.is_empty() || session.moving.unheard().next().is_some();
     let is_disordered = is_replica || session.moving.last_values.is_disordered && is_waiting;
     postcard::to_extend(
-        &Trailer { observed: (!is_replica).then_some(observed), is_disordered, had_rival },
+        &Trailer {
+            observed: (!is_replica).then_some(observed),
+            is_disordered,
+            had_rival,
+            senders: session.senders(),
+        },
         frame,
     )
     .expect("numbers can be encoded")
@@ -104,6 +111,8 @@ impl Session {
         if let Some(segment) = self.moving.segment_mut(segment).filter(|it| it.import.is_asking()) {
             segment.trailer = postcard::from_bytes(holders::after_marks(frame)).ok();
             segment.had_rival |= segment.trailer.as_ref().is_some_and(|it| it.had_rival);
+            let senders = segment.trailer.as_mut().map(|it| std::mem::take(&mut it.senders));
+            segment.senders = senders.unwrap_or_default();
         }
     }
 

@@ -3,7 +3,7 @@
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use verge_mesh_proto::handover::{EntryState, TransferEntry};
-use verge_model::{Claim, Class, MessageId, Mutation, NodeKey, Now};
+use verge_model::{Claim, Class, Epoch, MessageId, Mutation, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Entry, InflightState, OrderKey, Stored, StreamTag};
 use verge_mqtt_proto::{PacketId, QoS, TopicFilter, matches};
@@ -19,7 +19,6 @@ use crate::shard::api::{Delivery, SessionNo, StreamNo};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::shared_group::share_of;
 use crate::shard::handover::reorder::{Place, is_in_line};
-use crate::shard::session::outbound::sender_of;
 use crate::shard::session::{Session, order_of};
 use crate::shard::turn::Effect;
 use crate::shared::NodeShared;
@@ -93,9 +92,7 @@ impl Shard {
             }
             let free = |(id, _): &(PacketId, _)| session.outbound.inflight(*id).is_none();
             let Some(sent) = inflight.filter(free) else { return Ok(Some(Settled::HadAlready)) };
-            let ((id, _), queued) = (sent, session.outbound.take_queued(name));
-            let copy = queued.or_else(|| take_unseen(session, name, (log, sent), self.config.node));
-            if let Some(copy) = copy {
+            if let Some(copy) = session.outbound.take_queued(name) {
                 // What the client may have seen under the source's packet id goes on under that
                 // id; the copy that was not sent yet gives way to it.
                 self.shared.ledger.settle(Settled::HadAlready, copy.message.class, 1);
@@ -103,6 +100,7 @@ impl Shard {
             } else if transfer.qos == QoS::ExactlyOnce.bits() {
                 // The client has the message, and may wait for the release of that id: an id that
                 // is never released would hide the next message that is sent under it.
+                let id = keep_later_id(session, name, (log, sent), &mut self.turn.batch);
                 inflight = Some((id, InflightState::Released));
                 unreleased = true;
                 // Or it has yet to get it, under another id. By the message's name this entry would tell the next owner
@@ -165,6 +163,12 @@ impl Shard {
                 (log, transfer.cursor),
                 self.config.node,
             );
+            if let Some((id, InflightState::Published)) = inflight
+                && session.moving.doubts(&entry, self.config.node)
+            {
+                let sender = sender_in(session, log, name, id);
+                session.moving.change().doubt.senders.note(name, id, sender);
+            }
         }
         let seen = session.moving.note_imported(name, entry.qos) && entry.stored.is_stored();
         if seen && !Mutation::SeenNotStored.is_on() {
@@ -250,24 +254,34 @@ impl Shard {
     }
 }
 
-/// Takes out the copy of a QoS 2 message that is in doubt, and that an earlier owner has sent than the one whose
-/// packet id `log` brings. The later owner sent it only because it was routed after the client had left the
-/// earlier one, so the client can have it only under the later id.
-fn take_unseen(
+/// A QoS 2 message that the session has or had comes from `log` under another packet id. If it is in flight, it goes on
+/// under the id of the [later sender](super::senders). Returns the other id.
+fn keep_later_id(
     session: &mut Session,
     name: MessageId,
-    (log, (id, state)): (Claim, (PacketId, InflightState)),
-    here: NodeKey,
-) -> Option<Entry> {
-    let (_, known) = session.outbound.to_publish_again().find(|(other, _)| *other == name)?;
-    let first = session.moving.pulled_from(name)?;
-    let is_later = state == InflightState::Released
-        || sender_of(id, log.epoch) > sender_of(known, first.epoch);
-    if !is_later || !session.moving.doubts(&session.outbound.inflight(known)?.entry, here) {
-        return None;
+    (log, (theirs, state)): (Claim, (PacketId, InflightState)),
+    batch: &mut Batch,
+) -> PacketId {
+    let Some((_, ours)) = session.outbound.unreceived().find(|(other, _)| *other == name) else {
+        return theirs;
+    };
+    let (sender, is_released) =
+        (sender_in(session, log, name, theirs), state == InflightState::Released);
+    let senders = &mut session.moving.change().doubt.senders;
+    if !is_released && senders.get(name, ours).is_none_or(|first| first >= sender) {
+        return theirs;
     }
-    session.outbound.release_unsent(known, name)?;
-    session.outbound.handle_pubcomp(known)
+    senders.note(name, theirs, sender);
+    if let Some(entry) = session.outbound.renumber(ours, theirs, state).filter(|it| it.marked) {
+        debts::put_inflight(session.no, entry, theirs, is_released, batch);
+    }
+    ours
+}
+
+/// The epoch of the owner that has given a packet id in `log`.
+fn sender_in(session: &Session, log: Claim, name: MessageId, id: PacketId) -> Epoch {
+    let segment = session.moving.segments.get(&log);
+    segment.map_or(log.epoch, |segment| segment.senders.of(name, id, log.epoch))
 }
 
 /// Whether an earlier message of the same line is queued behind this place. [`put_behind`] moves messages

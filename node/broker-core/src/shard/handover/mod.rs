@@ -35,6 +35,7 @@
 //! | `left_groups` | takes older segments out of groups that the client has left |
 //! | `last_values` | repeats a retained value after an older one |
 //! | `header` | writes and reads a sealed segment's header |
+//! | `senders` | choose between two packet ids of one outbound QoS 2 message |
 //! | `receipts`, `qos2_ids` | merge and store unreleased inbound QoS 2 packet ids |
 //! | `doubt` | decides which QoS 2 messages a silent node may have completed |
 //! | `doubt_wait` | makes those wait for its answer, within a limit |
@@ -88,6 +89,7 @@ mod resume;
 pub(super) mod roaming_token;
 pub(super) mod sealed;
 mod segment;
+mod senders;
 mod sending;
 pub(super) mod source;
 pub(super) mod state;

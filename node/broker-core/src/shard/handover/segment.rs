@@ -6,6 +6,7 @@ use verge_mqtt_proto::matches;
 
 use super::header::{Heard, Trailer};
 use super::machine::{SegmentEvent, SegmentState};
+use super::senders::Senders;
 use crate::router::parts::FilterParts;
 use crate::shard::handover::intent::Question;
 use crate::shard::handover::recovery_request::Search;
@@ -31,6 +32,8 @@ pub(super) struct Segment {
     pub(super) is_replica: bool,
     /// Whether its routes stood while an earlier owner, whom it had not heard, served the client.
     pub(super) had_rival: bool,
+    /// What its header says of the packet ids in it.
+    pub(super) senders: Senders,
     /// Where it ended when its header was said.
     pub(super) sealed_at: Cursor,
     /// What it is subscribed to, if that is known and there are other segments, which may be to more.
@@ -56,6 +59,7 @@ impl Segment {
             since: now.mono,
             heard: None,
             trailer: None,
+            senders: Senders::NONE,
             search: None,
             is_recovered: false,
             is_replica: false,

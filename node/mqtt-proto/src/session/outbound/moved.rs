@@ -121,6 +121,28 @@ impl Outbound {
         })
     }
 
+    /// Messages in flight at QoS 2 for which no PUBREC has come, with their packet ids.
+    #[doc(hidden)]
+    pub fn unreceived(&self) -> impl Iterator<Item = (MessageId, PacketId)> {
+        self.inflight.iter().filter_map(|(id, Inflight { entry, state, .. })| {
+            let is_open = *state == InflightState::Published && entry.qos == QoS::ExactlyOnce;
+            is_open.then(|| (entry.name(), id))
+        })
+    }
+
+    /// Lets a message in flight go on under the free packet id that another owner has given it.
+    #[doc(hidden)]
+    pub fn renumber(
+        &mut self,
+        from: PacketId,
+        to: PacketId,
+        state: InflightState,
+    ) -> Option<&Entry> {
+        let entry = self.settle(from)?;
+        self.push_inflight(to, entry, state);
+        self.inflight.get(to).map(|inflight| &inflight.entry)
+    }
+
     /// Notes whether the store has an entry of this message, and its packet id; returns it, with packet id
     /// and state if it is in flight, if that is new.
     pub fn note_stored(
