@@ -38,7 +38,7 @@ pub struct Place {
 #[derive(Debug, Default)]
 pub struct Places(RwLock<Arc<Known>>, RwLock<Arc<BTreeSet<NodeKey>>>, Nearby, strangers::Strangers);
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Known {
     own: Option<NodeKey>,
     nodes: BTreeMap<NodeKey, Place>,
@@ -48,6 +48,12 @@ impl Places {
     /// Replaces what is known of nodes, this one among them.
     pub fn set(&self, own: NodeKey, nodes: BTreeMap<NodeKey, Place>) {
         *self.0.write() = Arc::new(Known { own: Some(own), nodes });
+    }
+
+    pub(crate) fn set_one(&self, node: NodeKey, place: Place) {
+        if self.0.read().nodes.get(&node) != Some(&place) {
+            Arc::make_mut(&mut self.0.write()).nodes.insert(node, place);
+        }
     }
 
     /// Replaces the nodes that will not come back.

@@ -29,6 +29,7 @@ pub struct Dashboard {
     /// The Content-Security-Policy: nothing but map tiles comes from elsewhere.
     policy: String,
     pub(super) overview: Cache,
+    pub(super) fleet: super::fleet::LastAnswers,
     pub(super) history: super::history::Recorded,
 }
 
@@ -51,7 +52,13 @@ impl Dashboard {
             .unwrap_or_default();
         let policy =
             format!("default-src 'self'; img-src 'self' data:{origin}; frame-ancestors 'none'");
-        Self { map_tiles, policy, overview: Cache::default(), history: <_>::default() }
+        Self {
+            map_tiles,
+            policy,
+            overview: Cache::default(),
+            fleet: <_>::default(),
+            history: <_>::default(),
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use utoipa::{IntoParams, ToSchema};
 use verge_broker_core::shard::api::{ClientView, HandoverView, Query, Side};
+use verge_model::NodeId;
 use verge_runtime::clock::{instant, rfc3339, wall};
 use verge_service::admin::guard::Caller;
 use verge_service::admin::page::ApiError;
@@ -32,7 +33,7 @@ const LINKS_MAX: usize = 12;
 /// Most arrivals of one node, and their greatest age.
 const ARRIVALS: (usize, Duration) = (20, Duration::from_secs(30));
 
-/// How long the mesh's overview serves all callers, and how much longer for each node.
+/// How long the mesh's overview serves all callers, and how much longer for each node. The dashboard's `mesh.js` has the same.
 const FRESH: (Duration, Duration) = (Duration::from_millis(900), Duration::from_millis(15));
 
 /// The last overview of the mesh. Its lock lets one caller ask the nodes while others wait.
@@ -230,8 +231,11 @@ async fn status(admin: &Admin, vehicles_max: usize) -> Result<NodeStatus, ApiErr
     let (counts, handovers) = (admin.counts().await?, admin.handover_views().await?);
     let (positioned, vehicles_total) = admin.some_clients(Query::Positioned(vehicles_max)).await?;
     let (mesh, [received, sent, dropped]) = (admin.mesh.load(), admin.message_totals());
-    let peers = mesh.members.iter().filter(|it| !it.is_self && it.state != "left");
-    let mut links: Vec<PeerLink> = peers.map(link).collect();
+    let mut peers =
+        Vec::from_iter(mesh.members.iter().filter(|it| is_meant_to_be_linked(admin, it)));
+    // Among many units some are always off, and must not hide a broken link to a node that is up.
+    peers.sort_by_key(|it| !it.is_alive());
+    let mut links: Vec<PeerLink> = peers.into_iter().map(link).collect();
     let links_down = links.iter().filter(|link| link.state == "down").count();
     let links_up = links.len() - links_down;
     links.sort_by(|a, b| a.rtt_ms.unwrap_or(-1.0).total_cmp(&b.rtt_ms.unwrap_or(-1.0)));
@@ -277,6 +281,15 @@ async fn status(admin: &Admin, vehicles_max: usize) -> Result<NodeStatus, ApiErr
         warnings: admin.warnings(),
         hazards: super::warnings::sample(admin, vehicles_max.div_ceil(VEHICLES_A_HAZARD)),
     })
+}
+
+/// A leaf has no links to other regions.
+fn is_meant_to_be_linked(admin: &Admin, member: &MemberView) -> bool {
+    let is_peer = || {
+        let node = member.node_id.parse::<NodeId>();
+        node.is_ok_and(|node| admin.shared.peers().binary_search(&node.key()).is_ok())
+    };
+    !member.is_self && member.state != "left" && (!member.serves_clients() || is_peer())
 }
 
 fn link(member: &MemberView) -> PeerLink {

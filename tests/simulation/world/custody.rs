@@ -26,21 +26,19 @@ impl Process {
     ) -> Option<String> {
         let store = &self.store;
         let known = match Frame::decode(frame.clone()).ok()?? {
-            Frame::ForwardAck(ack) => store.links_in().flatten().any(|(key, record)| {
+            Frame::ForwardAck(ack) => store.link_in_of(peer).flatten().any(|(key, record)| {
                 (key.origin, key.log_id, key.class) == (peer, ack.log_id, ack.class)
                     && record.last >= ack.last
             }),
-            Frame::RouteAck(ack) => store.route_heads().flatten().any(|(key, record)| {
-                let head = RouteHead { incarnation: record.incarnation, seq: record.seq };
-                key.0 == peer && head >= ack.head
+            Frame::RouteAck(ack) => store.route_head(peer).ok().flatten().is_some_and(|record| {
+                RouteHead { incarnation: record.incarnation, seq: record.seq } >= ack.head
             }),
             Frame::RegistryAck(ack) => {
                 let is_home = self.hub.core().homes_of(&ack.client).contains(&own);
                 !is_home
-                    || store.registry_all().flatten().any(|(key, record)| {
+                    || store.registry(&ack.client).ok().flatten().is_some_and(|record| {
                         let entry = RegistryEntry::decode(&record.body);
-                        key.0 == ack.client
-                            && entry.is_ok_and(|entry| entry.owner_claim() >= ack.winner)
+                        entry.is_ok_and(|entry| entry.owner_claim() >= ack.winner)
                     })
             }
             _ => return None,

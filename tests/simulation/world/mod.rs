@@ -25,7 +25,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use verge_broker_core::shard::api::QueuePage;
 use verge_mesh_proto::{Lane, LinkKind};
-use verge_model::{Millis, NodeId, Now, Role, UnixMillis};
+use verge_model::{Millis, NodeId, NodeKey, Now, Role, UnixMillis};
 use verge_mqtt_proto::{ProtocolVersion, QoS};
 use verge_storage::Store as _;
 use verge_storage::memory::MemoryDisk;
@@ -59,6 +59,7 @@ pub(crate) struct World {
     pub(crate) rng: StdRng,
     /// The nodes.
     pub(crate) nodes: Vec<Node>,
+    indices: BTreeMap<NodeKey, usize>,
     /// The network between them.
     pub(crate) network: Network,
     /// The clients.
@@ -209,7 +210,7 @@ impl World {
         let relays = apart.is_some()
             || topology != Topology::Full
             || sites.iter().any(|site| site.region != sites[0].region);
-        let nodes = sites
+        let nodes: Vec<Node> = sites
             .iter()
             .enumerate()
             .map(|(index, site)| {
@@ -251,6 +252,7 @@ impl World {
         let mut world = Self {
             now: SECOND,
             rng,
+            indices: nodes.iter().map(|node| node.id.key()).zip(0..).collect(),
             nodes,
             network: Network::losing(0.03).with_apart(apart),
             clients: Vec::new(),

@@ -556,8 +556,7 @@ impl World {
     }
 
     fn index(&self, key: NodeKey) -> usize {
-        let found = self.nodes.iter().position(|node| node.id.key() == key);
-        found.expect("nodes know no others")
+        *self.indices.get(&key).expect("nodes know no others")
     }
 }
 

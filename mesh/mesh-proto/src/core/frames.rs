@@ -136,9 +136,11 @@ impl MeshCore {
                 // Every release sends this frame on a new link, after its summary.
                 self.settings.note_summarised(peer);
                 self.membership.handle_service(peer, service, fx);
-                self.refresh_homes();
                 self.review_users();
-                self.review_topology();
+                if self.may_reshape(peer) {
+                    self.refresh_homes();
+                    self.review_topology();
+                }
             }
             Frame::Suspected(update) => {
                 self.membership.handle_suspected(peer, &update, now.mono, fx);

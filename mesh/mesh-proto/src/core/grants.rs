@@ -128,8 +128,7 @@ impl MeshCore {
 
     pub(super) fn take_held_grants(&mut self, leaf: NodeKey, held: &[HeldGrant]) {
         self.settings.take_held_grants(leaf, held, &mut self.fx);
-        let listed = self.membership.infos().map(NodeInfo::key);
-        let mut needed = Vec::from_iter(listed.filter(|node| self.is_listed_to(*node, leaf)));
+        let mut needed = self.listed_to(leaf);
         needed.extend(self.leaves.iter().flat_map(|leaves| leaves.pairs.of(leaf)));
         needed.into_iter().chain([leaf]).for_each(|node| self.share_grant(leaf, node));
         self.settings.share_grant(leaf, &self.own.node_id, &mut self.fx);

@@ -15,7 +15,7 @@ use crate::leaves::choice::Stance;
 use crate::leaves::stored::StoredTopology;
 use crate::limits::BEGUN_FRAME;
 use crate::output::Lane;
-use crate::wire::{Beginning, Frame, LinkFrame, RouteHead};
+use crate::wire::{Beginning, Frame, LinkFrame, RouteHead, Service};
 
 impl MeshCore {
     /// Lets this node take part in a mesh with leaves. `chosen` is [`Stance::Full`], [`Stance::Leaves`] or
@@ -85,6 +85,13 @@ impl MeshCore {
     #[must_use]
     pub fn is_leaf(&self, node: NodeKey) -> bool {
         self.membership.is_leaf(node)
+    }
+
+    /// How a member has said that it serves.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn service_of(&self, node: NodeKey) -> Option<Service> {
+        self.membership.service_of(node)
     }
 
     /// Whether this node keeps links to a member.

@@ -119,8 +119,7 @@ impl MeshCore {
             self.fx.routing.neighbours.insert(peer);
         }
         if self.serves_leaves() {
-            let all = self.membership.infos().map(NodeInfo::key);
-            self.list(peer, all.filter(|node| self.is_listed_to(*node, peer)).collect());
+            self.list(peer, self.listed_to(peer));
         } else if self.mode().invites() {
             // It may have joined here, and SWIM does not tell it of the servers.
             let servers = self.membership.infos().filter(|info| info.role == Role::Regional);
@@ -178,7 +177,9 @@ impl MeshCore {
     /// Reports this server's link to a node to all peers that it concerns.
     pub(super) fn list_to_all(&mut self, node: NodeKey) {
         let (listing, linked) = (self.own_listing(node), self.fx.peers(LinkKind::Fast));
-        for to in Vec::from_iter(linked.filter(|to| self.is_listed_to(node, *to))) {
+        let is_hidden = |to: &NodeKey| listing.is_leaf && self.fx.routing.leaves.contains(to);
+        let told = linked.filter(|to| !is_hidden(to) && self.is_listed_to(node, *to));
+        for to in Vec::from_iter(told) {
             self.share_grant(to, node);
             self.send_roster(to, vec![listing.clone()]);
         }
@@ -193,6 +194,7 @@ impl MeshCore {
         if !is_server || !self.accepts_relay(server) {
             return self.take_first_servers(listings, now.mono);
         }
+        let nodes = Vec::from_iter(listings.iter().map(|listing| listing.node));
         for listing in listings.into_iter().take(ROSTER_LISTINGS_MAX) {
             let Listing { node, reach, silent_ms, .. } = listing;
             if node == self.own.key()
@@ -235,8 +237,10 @@ impl MeshCore {
                 self.review_reach(node);
             }
         }
-        self.refresh_homes();
-        self.review_topology();
+        if nodes.into_iter().any(|node| self.may_reshape(node)) {
+            self.refresh_homes();
+            self.review_topology();
+        }
     }
 
     /// Whether this leaf has been without any server until now. Its neighbours may know none either.
@@ -343,9 +347,16 @@ impl MeshCore {
         }
     }
 
+    /// The nodes on which a server reports to `peer`.
+    pub(super) fn listed_to(&self, peer: NodeKey) -> Vec<NodeKey> {
+        let is_leaf = self.membership.is_leaf(peer);
+        let others = self.membership.voters().filter(|member| member.is_leaf != is_leaf);
+        others.map(|member| member.node).filter(|node| self.is_listed_to(*node, peer)).collect()
+    }
+
     /// Whether a server reports its link to `node` to `peer`: to its leaves the nodes that they link to, and
     /// its leaves to all other nodes.
-    pub(super) fn is_listed_to(&self, node: NodeKey, peer: NodeKey) -> bool {
+    fn is_listed_to(&self, node: NodeKey, peer: NodeKey) -> bool {
         let (Some(of), Some(to)) = (self.membership.info(node), self.membership.info(peer)) else {
             return false;
         };

@@ -268,7 +268,7 @@ impl MeshCore {
         if behind {
             self.fx.push(Output::DiskBehind { peer, incarnation: known_incarnation });
         }
-        let told = self.refresh_homes();
+        let told = self.may_reshape(peer) && self.refresh_homes();
         if shares && LinkKind::ALL.into_iter().all(|kind| self.fx.established(peer, kind)) {
             self.registry.remind_of_begun(peer, life, &mut self.fx);
         }

@@ -153,6 +153,8 @@ impl MeshCore {
         for leaf in Vec::from_iter(changed.map(|(leaf, _)| *leaf)) {
             self.tell_neighbours(leaf);
         }
+        // The number of leaves may have changed.
+        self.review_topology();
     }
 
     /// Forgets the units among this leaf's members that it neither needs nor has a link to.

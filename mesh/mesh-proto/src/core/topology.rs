@@ -267,7 +267,9 @@ impl MeshCore {
             self.membership.note_state(voter, version, now, &mut self.fx);
             return self.review_topology();
         }
-        self.review_topology();
+        if self.may_reshape(peer) {
+            self.review_topology();
+        }
         self.tell_state(peer);
         let server = self.greeted.get(&peer).filter(|info| info.role == Role::Regional);
         let is_unlike = |unit: &&NodeInfo| {
@@ -275,8 +277,11 @@ impl MeshCore {
                 && server.is_some_and(|server| server.region == unit.region)
                 && self.is_leaf(unit.key()) != self.is_own_leaf()
         };
+        if server.is_none() || !self.own.serves_clients() {
+            return;
+        }
         let unlike = Vec::from_iter(self.membership.infos().filter(is_unlike).map(NodeInfo::key));
-        if !unlike.is_empty() && self.own.serves_clients() {
+        if !unlike.is_empty() {
             self.send_topology(peer, TopologyFrame::Unlike(unlike));
         }
     }
@@ -314,7 +319,9 @@ impl MeshCore {
                 } else if is_news && is_unit && self.serves_leaves() {
                     self.list_to_all(peer);
                 }
-                self.review_topology();
+                if self.may_reshape(peer) {
+                    self.review_topology();
+                }
             }
             TopologyFrame::Unlike(units) if self.own.role == Role::Regional => {
                 let differs = |unit: &NodeKey| {
@@ -362,6 +369,9 @@ impl MeshCore {
             self.pair_again(node);
             self.announce_change(node);
             self.membership.link_down(node, now, &self.fx);
+            if self.serves_leaves() {
+                self.review_topology();
+            }
             if self.relays && self.is_away_for_change(node, now) {
                 self.relay_due = now;
             }
@@ -381,6 +391,13 @@ impl MeshCore {
         for to in Vec::from_iter(self.fx.peers(LinkKind::Fast).filter(is_told)) {
             self.list(to, vec![unit]);
         }
+    }
+
+    /// Whether news of a node may change the homes or the topology. That of a leaf cannot at a server that has
+    /// chosen leaves, and comes by the thousand.
+    pub(super) fn may_reshape(&self, node: NodeKey) -> bool {
+        let has_chosen = self.leaves.as_ref().is_some_and(|it| it.topology.obstacle.is_none());
+        !(has_chosen && self.serves_leaves() && self.membership.is_leaf(node))
     }
 
     /// The members, their stances or the verdicts may have changed.

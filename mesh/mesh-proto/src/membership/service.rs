@@ -19,6 +19,10 @@ impl Membership {
         }
     }
 
+    pub(crate) fn service_of(&self, node: NodeKey) -> Option<Service> {
+        self.members.get(&node)?.service
+    }
+
     /// The nodes that may be homes of sessions: all of this region that hold any, but those that are
     /// being emptied, as long as there are enough others: with too few homes a session is gone for as
     /// long as those are down. `leaving`: this one is emptied, too.

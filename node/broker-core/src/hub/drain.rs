@@ -53,10 +53,10 @@ impl Hub {
                 CoreOutput::Diverged { peer, class } => self.diverged(peer, class),
                 CoreOutput::Persist { batch, ticket } => self.persist(batch, ticket),
                 CoreOutput::MemberUp(info) => self.member_up(info),
-                CoreOutput::Service { .. } => self.refresh_peers(),
+                CoreOutput::Service { node, .. } => self.refresh_peer(node),
                 CoreOutput::Forgotten { node, messages } => self.forgotten(node, messages),
                 CoreOutput::MemberDown(node) => {
-                    self.refresh_peers();
+                    self.refresh_peer(node.key());
                     // Its links may take seconds longer to end.
                     self.set_reachable(node.key(), false);
                     self.begin_taking_back(node.key(), now);

@@ -142,7 +142,7 @@ impl Hub {
             ContactEvent::Reached(node) => {
                 self.absences.end(node);
                 self.shared.silences.end(node);
-                self.refresh_peers();
+                self.refresh_peer(node);
                 self.mail_all(|| Mail::PeerUp(node));
             }
             ContactEvent::Heard(node) => _ = self.shared.silences.end(node),

@@ -40,7 +40,7 @@ impl Hub {
         };
         self.set_reachable(peer, true);
         self.mail_all(|| Mail::PeerUp(peer));
-        self.refresh_peers();
+        self.refresh_peer(peer);
         self.begin_repair(peer, now);
         self.with_components(now, |all, cx| all.handle_link_up(peer, LinkKind::Fast, cx));
     }
@@ -63,14 +63,14 @@ impl Hub {
     pub(super) fn note_absent(&mut self, node: NodeKey, since: Millis, now: Now) {
         let is_back_soon = self.core.is_away_for_change(node, now.mono);
         match is_back_soon && self.absences.hide(node, since, now.mono) {
-            true => self.refresh_peers(),
+            true => self.refresh_peer(node),
             false => self.tell_absent(node, since),
         }
     }
 
     pub(super) fn tell_absent(&mut self, node: NodeKey, since: Millis) {
         self.shared.silences.begin(node, since);
-        self.refresh_peers();
+        self.refresh_peer(node);
         self.mail_all(|| Mail::PeerDown(node));
     }
 

@@ -1,8 +1,5 @@
 //! The view of other nodes that a node's threads share.
 
-use std::collections::BTreeSet;
-
-use verge_mesh_proto::membership::MemberSnapshot;
 use verge_mesh_proto::{Addresses, LinkKind, NodeInfo, Service};
 use verge_model::{NodeKey, Now, Point};
 
@@ -76,7 +73,7 @@ impl Hub {
     }
 
     pub(super) fn member_up(&mut self, info: NodeInfo) {
-        self.refresh_peers();
+        self.refresh_peer(info.key());
         self.taken_back.returned(info.key());
         if self.core.is_linked(info.key(), LinkKind::Fast) {
             self.set_reachable(info.key(), true);
@@ -84,38 +81,64 @@ impl Hub {
         self.outputs.push_back(HubOutput::MemberUp(info));
     }
 
+    /// Something has changed about one node. A server has thousands of leaves, and looks at that one alone.
+    pub(super) fn refresh_peer(&mut self, node: NodeKey) {
+        let is_served = self.core.is_leaf(node) && !self.shared.leaves.is_leaf();
+        let Some(info) = self.core.info(node).filter(|_| is_served) else {
+            return self.refresh_peers();
+        };
+        let places = &self.shared.places;
+        if places.is_forgotten(node) {
+            return self.refresh_peers();
+        }
+        // Before a shard can choose a new member.
+        self.review_bound(node);
+        places.set_one(node, self.place_of(info));
+        let (peers, is_peer) = (self.shared.peers(), self.is_peer(info));
+        match peers.binary_search(&node) {
+            Err(at) if is_peer => {
+                self.shared.set_peers([&peers[..at], &[node], &peers[at..]].concat())
+            }
+            Ok(at) if !is_peer => self.shared.set_peers([&peers[..at], &peers[at + 1..]].concat()),
+            Ok(_) | Err(_) => {}
+        }
+        self.cut_off.ask();
+    }
+
     /// Retained messages go to every member that serves clients, up or down.
+    fn is_peer(&self, info: &NodeInfo) -> bool {
+        info.serves_clients() && self.core.keeps_link_to(info.key())
+    }
+
+    fn place_of(&self, info: &NodeInfo) -> Place {
+        // Only who says how it serves can be offered a session.
+        let takes_clients = self.core.service_of(info.key()).is_some_and(|it| it.is_open())
+            && self.core.is_up(info.key())
+            && info.serves_clients()
+            && self.core.is_linked(info.key(), LinkKind::Fast);
+        Place {
+            region: info.region.as_str().into(),
+            position: info.position.map(Point::from),
+            doors: if takes_clients { info.listeners.clone() } else { Vec::new() },
+        }
+    }
+
     pub(super) fn refresh_peers(&mut self) {
         self.cut_off.ask();
         let own = self.core.own().key();
         let members = self.core.members();
         // Before a shard can choose a new member.
         self.review_bounds(members.iter().map(|member| member.node_id.key()));
-        // Only who says how it serves can be offered a session.
-        let is_open =
-            |member: &&MemberSnapshot| member.up && member.service.is_some_and(|it| it.is_open());
-        let open =
-            BTreeSet::from_iter(members.iter().filter(is_open).map(|member| member.node_id.key()));
-        let takes = |info: &NodeInfo| {
-            open.contains(&info.key())
-                && info.serves_clients()
-                && self.core.is_linked(info.key(), LinkKind::Fast)
-        };
-        let place = |info: &NodeInfo| Place {
-            region: info.region.as_str().into(),
-            position: info.position.map(Point::from),
-            doors: if takes(info) { info.listeners.clone() } else { Vec::new() },
-        };
         let infos = members.iter().filter_map(|member| self.core.info(member.node_id.key()));
         let infos = infos.chain([self.core.own()]);
         let regional = infos.clone().filter(|info| info.role == verge_model::Role::Regional);
         self.shared.places.set_regional(regional.map(NodeInfo::key).collect());
         self.shared.places.set_forgotten(self.core.forgotten().collect());
-        let places = infos.chain(self.core.guests()).map(|info| (info.key(), place(info)));
+        let places = infos.chain(self.core.guests()).map(|info| (info.key(), self.place_of(info)));
         self.shared.places.set(own, places.collect());
         let peers = members.iter().filter_map(|member| {
             let info = self.core.info(member.node_id.key())?;
-            (info.serves_clients() && self.core.keeps_link_to(info.key())).then(|| info.key())
+            self.is_peer(info).then(|| info.key())
         });
         *self.shared.leaves.servers.write() =
             peers.clone().filter(|it| !self.core.is_leaf(*it)).collect();

@@ -213,15 +213,25 @@ impl Hub {
         if self.reports.dead_letters.is_none() {
             return;
         }
-        let (own, custody) = (self.core.own().role, &self.shared.custody);
-        let is_smaller =
-            |peer: &NodeKey| match self.reports.linked.get(peer).and_then(|it| it.bound) {
-                Some(bound) => bound.is_smaller_than(*custody.bound.read()),
-                None => {
-                    own == Role::Regional && self.core.info(*peer).is_none_or(|it| it.role != own)
-                }
-            };
-        *custody.smaller.write() = peers.filter(is_smaller).collect();
+        *self.shared.custody.smaller.write() =
+            peers.filter(|it| self.has_smaller_bound(*it)).collect();
+    }
+
+    /// The same for one of them.
+    pub(super) fn review_bound(&self, peer: NodeKey) {
+        if self.reports.dead_letters.is_some() {
+            let mut smaller = self.shared.custody.smaller.write();
+            smaller.retain(|other| *other != peer);
+            smaller.extend(self.has_smaller_bound(peer).then_some(peer));
+        }
+    }
+
+    fn has_smaller_bound(&self, peer: NodeKey) -> bool {
+        let own = self.core.own().role;
+        match self.reports.linked.get(&peer).and_then(|it| it.bound) {
+            Some(bound) => bound.is_smaller_than(*self.shared.custody.bound.read()),
+            None => own == Role::Regional && self.core.info(peer).is_none_or(|it| it.role != own),
+        }
     }
 
     pub(super) fn send_last_report(&mut self) {

@@ -22,6 +22,7 @@ use verge_service::admin::remote::{BODY_BYTES_MAX, Remote};
 use verge_service::fleet::{Backlog, Cause, Fleet, Host};
 use verge_storage::LogKey;
 
+pub(super) use self::status::LastAnswers;
 use super::drain::Wanted;
 use super::{Admin, Api};
 

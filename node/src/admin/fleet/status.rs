@@ -1,17 +1,18 @@
 //! The state of every node, seen from one: status, alarms, logs, and targets for Prometheus.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Method, header};
 use axum::{Extension, Json};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::timeout;
 use utoipa::ToSchema;
 use verge_model::{NodeId, Role};
-use verge_runtime::clock::wall;
+use verge_runtime::clock::{instant, wall};
 use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 use verge_service::admin::remote::Call;
@@ -32,8 +33,15 @@ const BACKLOG_MAX: u64 = 100_000;
 const TOPOLOGY_WITHIN: Duration = Duration::from_secs(1);
 const EARLIER_RELEASE: &str = "it runs an earlier release, which gives no status and ignores revisions, grants and the replicated CRL";
 
+/// For how long later pages of a list show the answers of the first.
+const PAGES_WITHIN: Duration = Duration::from_secs(10);
+
+/// The last answers of all nodes, and when they came.
+#[derive(Default)]
+pub(in crate::admin) struct LastAnswers(Mutex<Option<(Instant, Vec<FleetNode>)>>);
+
 /// A member with its status.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, ToSchema)]
 pub(super) struct FleetNode {
     node_id: String,
     role: Option<String>,
@@ -118,8 +126,25 @@ impl Admin {
         Ok(own)
     }
 
-    async fn fleet_nodes(&self, caller: &Caller) -> Result<Vec<FleetNode>, ApiError> {
+    /// The first page asks all nodes, and later ones show the same answers while those are recent.
+    async fn fleet_page(
+        &self,
+        caller: &Caller,
+        page: PageQuery,
+    ) -> Result<Vec<FleetNode>, ApiError> {
         caller.may_ask_peers()?;
+        let last = &self.dashboard.fleet.0;
+        let recent =
+            last.lock().clone().filter(|(at, _)| page.page > 1 && at.elapsed() < PAGES_WITHIN);
+        if let Some((_, nodes)) = recent {
+            return Ok(nodes);
+        }
+        let nodes = self.fleet_nodes().await?;
+        *last.lock() = Some((instant(), nodes.clone()));
+        Ok(nodes)
+    }
+
+    async fn fleet_nodes(&self) -> Result<Vec<FleetNode>, ApiError> {
         let mesh = self.whole_mesh().await;
         let (call, asked) = (Call::new(&Method::GET, "/api/v1/status"), wall().0);
         let (answers, unanswered) = self.gather_in(&mesh, |_| true, &call, GATHER_TIMEOUT).await;
@@ -186,7 +211,7 @@ pub(super) async fn fleet(
     Extension(caller): Extension<Caller>,
     Query(page): Query<PageQuery>,
 ) -> Paged<FleetNode> {
-    Ok(Json(Page::of(admin.fleet_nodes(&caller).await?, page)))
+    Ok(Json(Page::of(admin.fleet_page(&caller, page).await?, page)))
 }
 
 /// What is wrong anywhere in the mesh
@@ -196,7 +221,7 @@ pub(super) async fn alarms(
     Extension(caller): Extension<Caller>,
     Query(page): Query<PageQuery>,
 ) -> Paged<NodeAlarm> {
-    let all = admin.fleet_nodes(&caller).await?.into_iter().flat_map(|node| {
+    let all = admin.fleet_page(&caller, page).await?.into_iter().flat_map(|node| {
         let silence = node.error.map(|it| Alarm::new("unreachable", it));
         let raised = node.status.into_iter().flat_map(|it| it.alarms).chain(silence);
         raised.map(move |alarm| NodeAlarm { node_id: node.node_id.clone(), alarm })
