@@ -83,9 +83,10 @@ fn the_ledger_of_a_mesh_is_that_of_all_nodes() {
         assert_eq!(vehicle.next().text(), number.to_string());
     }
     until("the session has moved with all it was owed", || {
+        // A message is held until the vehicle has answered its PUBREL.
+        vehicle.work(crate::time::millis(2));
         let mesh = a.get("/api/v1/ledger?scope=mesh");
         let handover = &mesh["handover"];
-        eprintln!("{handover} held {}", mesh["held"]);
         let moved = ["handed_over", "imported", "unconfirmed", "in_transit"];
         moved.map(|name| handover[name].as_i64()) == [Some(5), Some(5), Some(0), Some(0)]
             && mesh["balance"] == 0

@@ -67,9 +67,7 @@ fn the_leaves_of_another_region_answer_the_desk_and_take_part_in_a_rollout() {
     until("it gives its status", || status(&desk, &far)["clients"] == 1);
     assert!(desk.ctl(["logs", "--node", "far"]).contains("leaf"));
     assert!(desk.ctl(["find", "car"]).contains("far"));
-    assert_eq!(names(near.list("fleet")), ["desk", "far", "near", "south"]);
-    assert_eq!(near.get("/api/v1/status?node=far")["clients"], 1);
-    // A leaf reads, and the issuer alone may kick.
+    // Enrolled nodes answer only the issuer.
     assert!(near.ctl_refuses(["kick", "car"]).contains("admin.peers"));
     desk.ctl(["kick", "car"]);
     until("it is kicked", || far.list("clients").is_empty());
@@ -82,4 +80,24 @@ fn the_leaves_of_another_region_answer_the_desk_and_take_part_in_a_rollout() {
     desk.ctl(["grants", "set", "far", "--publish", "car/#"]);
     assert!(desk.ctl(["alarms"]).contains("far is draining"));
     until("its draining has ended", || !desk.ctl(["alarms"]).contains("draining"));
+}
+
+#[test]
+fn a_leaf_shows_the_units_that_it_has_no_link_to() {
+    let site = Site::new();
+    let node = |name, role, region: &str, join: &[&Node]| {
+        let node = site.default_mesh_node(name, role, join);
+        node.with([format!("node.region={region}").as_str()]).started()
+    };
+    let north = node("north", "regional", "north", &[]);
+    let south = node("south", "regional", "south", &[&north]);
+    let [near, far] = [("near", "north", &north), ("far", "south", &south)]
+        .map(|(name, region, server)| node(name, "rsu", region, &[server]));
+    until("it lists them all", || names(near.list("fleet")) == ["far", "near", "north", "south"]);
+    let mut car = Client::v5("car");
+    car.connect(far.mqtt);
+    until("the other leaf answers", || {
+        near.list("fleet").iter().any(|it| it["node_id"] == "far" && it["status"]["clients"] == 1)
+    });
+    assert!(!is_linked(&near, "far"));
 }
