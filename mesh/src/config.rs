@@ -31,8 +31,8 @@ pub const DIALS_AT_ONCE: usize = 64;
 /// How long a link of a node behind a NAT is silent at most: many forget a mapping after 30 s (RFC 9000, 10.1.2).
 pub const KEEP_ALIVE_MAX_BEHIND_NAT: Duration = Duration::from_secs(20);
 
-/// Nodes with a link to this one: far more than a region has, and regions meet at few nodes.
-pub const PEERS_MAX: usize = 4096;
+/// Nodes with a link to this one. The cloud tier has one to every member.
+pub const PEERS_MAX: usize = verge_mesh_proto::MEMBERS_MAX;
 
 /// Datagrams waiting to be sent on one link; the oldest is dropped beyond it.
 pub const DATAGRAM_SEND_BYTES_MAX: usize = 64 << 10;

@@ -9,6 +9,7 @@ use verge_model::{Class, Incarnation, Millis, NodeKey, Now, Role};
 use super::MeshCore;
 use super::change::Change;
 use super::neighbours::{NeighbourAsk, Pairs};
+use super::overtaking::Overtaking;
 use super::topology::Topology;
 use crate::config::NodeInfo;
 use crate::leaves::{ContactEvent, Contacts, Fences, Hop, LeafRoutes, Report, Watches};
@@ -22,6 +23,7 @@ use crate::wire::{LinkFrame, Listing, Reach};
 pub(super) struct Leaves {
     pub(super) topology: Topology,
     pub(super) change: Change,
+    pub(super) overtaking: Overtaking,
     pub(super) contacts: Contacts,
     pub(super) watches: Watches,
     pub(super) routes: LeafRoutes,
@@ -49,6 +51,7 @@ impl Leaves {
         Self {
             topology,
             change: Change::default(),
+            overtaking: Overtaking::default(),
             contacts: Contacts::default(),
             watches: Watches::default(),
             routes: LeafRoutes::new(incarnation),

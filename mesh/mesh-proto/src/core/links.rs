@@ -241,6 +241,9 @@ impl MeshCore {
             self.settings_link_up(peer);
         }
         self.greeted.insert(peer, info);
+        if LinkKind::ALL.into_iter().any(|kind| !self.fx.established(peer, kind)) {
+            self.hold_behind_servers(peer);
+        }
         if kind == LinkKind::Fast {
             self.grants_link_up(peer);
             self.leaf_link_up(peer);

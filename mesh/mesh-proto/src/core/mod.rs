@@ -32,6 +32,7 @@ mod leaves;
 mod links;
 pub(crate) mod neighbours;
 mod new_disk;
+mod overtaking;
 mod relay;
 mod relay_pace;
 mod routed;
@@ -302,6 +303,7 @@ impl MeshCore {
         self.seek_ways(now);
         self.choose_pairs(now.mono);
         self.topology_timeout(now);
+        self.leaves.iter_mut().for_each(|leaves| leaves.overtaking.handle_timeout(now.mono));
         self.watch_wills(now.mono);
         if self.repair_due <= now.mono {
             self.repair_due = now.mono + REPAIR_PERIOD;
@@ -328,6 +330,7 @@ impl MeshCore {
             self.settings.poll_timeout(),
             self.leaves.as_ref().and_then(|leaves| leaves.pairs.poll_timeout()),
             self.leaves.as_ref().and_then(|leaves| leaves.topology.poll_timeout()),
+            self.leaves.as_ref().and_then(|leaves| leaves.overtaking.poll_timeout()),
         ];
         others.into_iter().flatten().fold(own, Millis::min)
     }
@@ -371,6 +374,7 @@ impl MeshCore {
             leaves.routes.push(&mut self.fx);
             self.answer_leaves();
             self.answer_drains();
+            self.answer_pass_ons();
         }
         self.senders.push(self.membership.others(), &mut self.fx);
         self.receivers.push_due(&mut self.fx);

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use verge_model::{Millis, NodeKey};
 
 use super::MeshCore;
+use crate::forward::Hold;
 use crate::limits::MEMBERS_HEARD_WITHIN;
 use crate::wire::{Features, LinkFrame, NewDiskStep as Step};
 use crate::{Lane, LinkKind};
@@ -99,7 +100,7 @@ impl MeshCore {
         }
         if is_new || kind == LinkKind::Fast && self.new_disks.holds_for(peer) {
             self.new_disks.held.insert(peer, Step::Holding);
-            self.senders.hold(peer);
+            self.senders.hold(peer, Hold::NewDisk);
             self.send_step(peer, Step::Holding);
             // Offers may have been lost with a link.
             self.registry.remind_anew(peer, now);
@@ -128,7 +129,7 @@ impl MeshCore {
 
     pub(super) fn release_held(&mut self, peer: NodeKey) {
         if self.new_disks.held.remove(&peer).is_some() {
-            self.senders.release(peer);
+            self.senders.release(peer, Hold::NewDisk);
         }
     }
 

@@ -96,6 +96,11 @@ impl Topology {
         if is_upgraded { Stance::Upgraded } else { self.chosen }
     }
 
+    /// Whether this is a unit that has changed from leaf to peer on this disk.
+    pub(super) fn was_leaf(&self) -> bool {
+        !self.stored.is_leaf() && !self.stored.version.is_multiple_of(VERSIONS_A_LIFE)
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<Millis> {
         self.spare_links_end
     }
@@ -287,6 +292,7 @@ impl MeshCore {
     }
 
     pub(super) fn topology_link_down(&mut self, peer: NodeKey) {
+        self.release_behind(peer, None);
         let Some(leaves) = &mut self.leaves else { return };
         leaves.change.link_down(peer);
         if leaves.topology.verdicts.remove(&peer).is_some() {
@@ -332,7 +338,11 @@ impl MeshCore {
             }
             TopologyFrame::Drain(round) if is_unit => self.begin_drain(peer, round, now),
             TopologyFrame::Drained(round) => leaves.change.note_drained(peer, round),
-            TopologyFrame::Unlike(_) | TopologyFrame::Drain(_) => self.counters.frames_stray += 1,
+            TopologyFrame::PassOn(leaf) if is_unit => self.take_pass_on(peer, leaf, now),
+            TopologyFrame::PassedOn(leaf) => self.release_behind(peer, Some(leaf)),
+            TopologyFrame::Unlike(_) | TopologyFrame::Drain(_) | TopologyFrame::PassOn(_) => {
+                self.counters.frames_stray += 1;
+            }
         }
     }
 

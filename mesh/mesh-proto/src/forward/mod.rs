@@ -23,7 +23,7 @@ pub(crate) mod sweep;
 pub(crate) use carry::Carries;
 pub(crate) use flush::Flushes;
 pub(crate) use receiver::Receivers;
-pub(crate) use sender::Senders;
+pub(crate) use sender::{Hold, Senders};
 pub(crate) use sweep::Sweeps;
 
 use verge_model::{Class, NodeKey};

@@ -36,9 +36,18 @@ pub(crate) struct Senders {
     /// Windows that may have something to send or read.
     touched: BTreeSet<(NodeKey, Class)>,
     /// Peers that take no messages yet.
-    held: BTreeSet<NodeKey>,
+    held: BTreeMap<NodeKey, BTreeSet<Hold>>,
     /// Records that no frame can carry; they are given up.
     oversized: u64,
+}
+
+/// Why a peer takes no messages yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Hold {
+    /// It has a new disk, and gets its sessions back first.
+    NewDisk,
+    /// Servers have earlier messages of this node for it.
+    BehindServers,
 }
 
 #[derive(Debug)]
@@ -83,7 +92,7 @@ impl Senders {
             life,
             windows: BTreeMap::new(),
             touched: BTreeSet::new(),
-            held: BTreeSet::new(),
+            held: BTreeMap::new(),
             oversized: 0,
         }
     }
@@ -154,12 +163,14 @@ impl Senders {
         }
     }
 
-    pub(crate) fn hold(&mut self, peer: NodeKey) {
-        self.held.insert(peer);
+    pub(crate) fn hold(&mut self, peer: NodeKey, why: Hold) {
+        self.held.entry(peer).or_default().insert(why);
     }
 
-    pub(crate) fn release(&mut self, peer: NodeKey) {
-        self.held.remove(&peer);
+    pub(crate) fn release(&mut self, peer: NodeKey, why: Hold) {
+        if self.held.get_mut(&peer).is_some_and(|holds| holds.remove(&why) && holds.is_empty()) {
+            self.held.remove(&peer);
+        }
         self.touched.extend(Class::ALL.map(|class| (peer, class)));
     }
 
@@ -227,7 +238,7 @@ impl Senders {
     /// `others`: how many other nodes there are.
     pub(crate) fn push(&mut self, others: usize, fx: &mut Effects) {
         for (peer, class) in std::mem::take(&mut self.touched) {
-            if class != Class::Copies && self.held.contains(&peer) {
+            if class != Class::Copies && self.held.contains_key(&peer) {
                 continue;
             }
             let Some(window) = self.windows.get_mut(&(peer, class)) else { continue };

@@ -76,6 +76,9 @@ pub(crate) enum TopologyFrame {
     /// messages have reached their nodes.
     Drain(u64),
     Drained(u64),
+    /// To a server: a former leaf holds its messages for this leaf. It answers when the leaf has taken its own.
+    PassOn(NodeKey),
+    PassedOn(NodeKey),
 }
 
 /// A frame that servers carry between two nodes without a link.
