@@ -45,17 +45,19 @@ impl WholeMesh {
 
     fn with(mut self, listed: MeshPage<Listed>) -> Self {
         if listed.total > listed.items.len() {
-            let reason = format!(
+            return self.without_strangers(format!(
                 "a leaf asks only its own peers in a mesh of {} nodes: use a regional node",
                 listed.total
-            );
-            self.left_out = Some(Unanswered { node_id: "other units".to_owned(), reason });
-            return self;
+            ));
         }
         let is_new =
             |it: &Listed| self.known.members.iter().all(|known| known.node_id != it.node_id);
         self.strangers = listed.items.into_iter().filter(is_new).map(Into::into).collect();
-        self
+        Self { left_out: None, ..self }
+    }
+
+    fn without_strangers(self, reason: String) -> Self {
+        Self { left_out: Some(Unanswered { node_id: "other units".to_owned(), reason }), ..self }
     }
 }
 
@@ -71,10 +73,11 @@ impl From<Listed> for MemberView {
 }
 
 impl Admin {
-    /// A leaf that no regional node answers has only its own members, among which that node is unanswered too.
+    /// A leaf without a link to a regional node has only its own members, among which that node is unanswered.
     pub(super) async fn whole_mesh(&self) -> WholeMesh {
         let known = self.mesh.load_full();
-        let whole = WholeMesh { known: Arc::clone(&known), strangers: Vec::new(), left_out: None };
+        let mut whole =
+            WholeMesh { known: Arc::clone(&known), strangers: Vec::new(), left_out: None };
         let is_server = |it: &&MemberView| {
             self.shared.is_leaf()
                 && it.linked
@@ -83,8 +86,12 @@ impl Admin {
         let call = Call::new(&Method::GET, format!("/api/v1/members?limit={ASKED_BY_A_LEAF_MAX}"));
         for server in known.members.iter().filter(is_server) {
             let reply = self.ask_member(server, call.clone(), GATHER_TIMEOUT).await;
-            if let Ok(listed) = reply.and_then(|reply| parsed(&reply)) {
-                return whole.with(listed);
+            match reply.and_then(|reply| parsed(&reply)) {
+                Ok(listed) => return whole.with(listed),
+                Err(why) => {
+                    let reason = format!("{} did not list them: {why}", server.node_id);
+                    whole = whole.without_strangers(reason);
+                }
             }
         }
         whole

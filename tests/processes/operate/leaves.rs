@@ -100,4 +100,9 @@ fn a_leaf_shows_the_units_that_it_has_no_link_to() {
         near.list("fleet").iter().any(|it| it["node_id"] == "far" && it["status"]["clients"] == 1)
     });
     assert!(!is_linked(&near, "far"));
+
+    north.signal("STOP");
+    assert!(
+        near.get("/api/v1/ledger?scope=mesh")["unanswered"].to_string().contains("other units")
+    );
 }

@@ -226,9 +226,14 @@ impl MeshCore {
         if shares && has_new_disk {
             self.registry.disk_replaced(peer, now.mono);
         }
+        let has_moved = self.membership.info(peer).is_some_and(|it| it.region != info.region);
         self.review_disk(peer, kind, has_new_disk, now.mono);
         self.membership.greeted(&info, is_leaf, now.mono, &mut self.fx);
         self.follow_changed_members(now.mono);
+        if has_moved && self.leaves.is_some() {
+            self.place_contact(peer);
+            self.review_reach(peer);
+        }
         let mut behind = self.membership.hear_of_self(known_incarnation, now.mono);
         self.receivers.peer_up(peer, info.log_id, &mut self.fx);
         if let Some(addr) = self.twins.remove(&peer) {

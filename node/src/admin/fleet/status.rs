@@ -21,6 +21,7 @@ use verge_service::fleet::status::{Alarm, Status};
 use verge_service::mesh::leaves;
 use verge_service::telemetry::recent;
 
+use crate::admin::ledger::mesh::Unanswered;
 use crate::admin::mesh_wide::{GATHER_TIMEOUT, NodeQuery};
 use crate::admin::settings::blocking;
 use crate::admin::{Admin, Paged, Shared};
@@ -149,7 +150,11 @@ impl Admin {
         let (call, asked) = (Call::new(&Method::GET, "/api/v1/status"), wall().0);
         let (answers, unanswered) = self.gather_in(&mesh, |_| true, &call, GATHER_TIMEOUT).await;
         let mut answers: BTreeMap<String, Status> = answers.into_iter().collect();
-        answers.insert(self.node.node_id.clone(), self.own_status().await?);
+        let mut own = self.own_status().await?;
+        if let Some(Unanswered { node_id, reason }) = &mesh.left_out {
+            own.alarms.push(Alarm::new("unreachable", format!("{node_id} are missing: {reason}")));
+        }
+        answers.insert(self.node.node_id.clone(), own);
         let mut errors: BTreeMap<_, _> =
             unanswered.into_iter().map(|it| (it.node_id, it.reason)).collect();
         let node = |member: &MemberView| {

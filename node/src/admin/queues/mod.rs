@@ -24,9 +24,10 @@ use verge_service::admin::remote::Call;
 use self::counts::QueueCounts;
 use self::declaration::{QueueDeclaration, QueueFields};
 use super::ledger::mesh::Unanswered;
-use super::mesh_wide::{MeshPage, WideQuery};
+use super::mesh_wide::{GATHER_TIMEOUT, MeshPage, WideQuery};
 use super::settings::{Changed, Outcome};
 use super::{Admin, Api, Body, Shared};
+use crate::mesh::view::MemberView;
 
 /// Held from reading a declaration until its change is in force.
 static DECLARING: Mutex<()> = Mutex::const_new(());
@@ -84,9 +85,10 @@ impl Admin {
         &self,
         call: &Call,
     ) -> (Vec<(String, T)>, Vec<Unanswered>) {
-        let (answers, mut unanswered) = self.gather(call).await;
-        let mesh = self.mesh.load();
-        let stopped = mesh.members.iter().filter(|it| {
+        let mesh = self.whole_mesh().await;
+        let (answers, mut unanswered) =
+            self.gather_in(&mesh, MemberView::is_broker, call, GATHER_TIMEOUT).await;
+        let stopped = mesh.members().into_iter().filter(|it| {
             !it.is_self
                 && it.state == "left"
                 && it.role.as_deref() != Some(verge_model::Role::Cloud.as_str())
