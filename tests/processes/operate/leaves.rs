@@ -68,7 +68,10 @@ fn the_leaves_of_another_region_answer_the_desk_and_take_part_in_a_rollout() {
     assert!(desk.ctl(["logs", "--node", "far"]).contains("leaf"));
     assert!(desk.ctl(["find", "car"]).contains("far"));
     // Enrolled nodes answer only the issuer.
-    assert!(near.ctl_refuses(["kick", "car"]).contains("admin.peers"));
+    assert!(near.ctl_refuses(["kick", "car"]).contains("no answer from"));
+    let unanswered = near.get("/api/v1/ledger?scope=mesh")["unanswered"].to_string();
+    assert!(unanswered.contains("add near to admin.peers"), "{unanswered}");
+    assert_eq!(far.list("clients").len(), 1);
     desk.ctl(["kick", "car"]);
     until("it is kicked", || far.list("clients").is_empty());
 
