@@ -289,7 +289,8 @@ fn is_meant_to_be_linked(admin: &Admin, member: &MemberView) -> bool {
         let node = member.node_id.parse::<NodeId>();
         node.is_ok_and(|node| admin.shared.peers().binary_search(&node.key()).is_ok())
     };
-    !member.is_self && member.state != "left" && (!member.serves_clients() || is_peer())
+    let is_near = member.linked || member.region.as_ref() == Some(&admin.node.region);
+    !member.is_self && member.state != "left" && (is_near || !member.serves_clients() || is_peer())
 }
 
 fn link(member: &MemberView) -> PeerLink {
