@@ -126,7 +126,7 @@ function problemItems({ nodes }, alarms) {
     })
     .filter((it) => it.lines.length > 0)
     .sort((a, b) => rank(a.tone) - rank(b.tone));
-  // Among many units some are always down, and they must not crowd out all other problems.
+  // Among many units some are always down, and they must not hide all other problems.
   const down = unwell.filter((it) => it.isDownUnit).length;
   const isFolded = unwell.length > PROBLEMS_SHOWN && down > DOWN_UNITS_SHOWN;
   const listed = isFolded ? unwell.filter((it) => !it.isDownUnit) : unwell;

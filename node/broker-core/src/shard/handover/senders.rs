@@ -41,7 +41,7 @@ impl Senders {
 }
 
 impl Session {
-    /// Call it before the session's claim is replaced by one beyond a rival's.
+    /// Call it before the session takes a new claim that outranks a conflicting one.
     pub(super) fn note_own_sendings(&mut self) {
         let (epoch, unsent) = (self.claim.epoch, Vec::from_iter(self.outbound.to_publish_again()));
         let senders = &mut self.moving.change().doubt.senders;
