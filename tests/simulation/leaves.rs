@@ -2,7 +2,9 @@
 
 use verge_model::Role;
 
-use crate::family::{BLACKOUTS, BORDERS, Family, HASTY, OVERLAPS, READERS, SIGNS, STRICT_BORDERS};
+use crate::family::{
+    BLACKOUTS, BORDERS, Family, HASTY, OVERLAPS, READERS, RUSH, SIGNS, STRICT_BORDERS,
+};
 use crate::plan::{Plan, Site};
 use crate::scenario::run;
 use crate::seeds::{holds_unasked, number};
@@ -78,10 +80,18 @@ fn seeds_that_found_a_fault_with_leaves() {
         26_000_000_106,
         // A routed registry entry was lost.
         OVERLAPS + 100,
+        // A node that had stalled published a message again, and then ignored that the client had completed it.
+        OVERLAPS + 6,
     ] {
         let seed = Topology::TwoServers.seed(seed);
         holds_unasked(seed..seed + 1);
     }
+}
+
+#[test]
+fn messages_stay_in_order_when_their_new_server_lacks_the_route_of_a_moved_session() {
+    let seed = Topology::ToLeaves.seed(RUSH + 15);
+    holds_unasked(seed..seed + 1);
 }
 
 #[test]

@@ -82,7 +82,7 @@ impl Shard {
                 return Ok(Some(Settled::HadAlready));
             }
             if let Some((id, InflightState::Released)) = inflight
-                && let Some(entry) = session.outbound.release_unsent(id, name)
+                && let Some(entry) = session.outbound.release_received(id, name)
             {
                 // A later owner got the client's PUBREC: a PUBLISH would be a new message to it.
                 if entry.marked {
@@ -196,7 +196,7 @@ impl Shard {
     pub(super) fn take_settled(&mut self, no: SessionNo, settled: &[MessageId]) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let batch = &mut self.turn.batch;
-        let unsent: FxHashMap<_, _> = session.outbound.to_publish_again().collect();
+        let unreceived: FxHashMap<_, _> = session.outbound.unreceived().collect();
         for name in settled {
             let copy = session.outbound.take_queued(*name);
             if session.moving.note_seen(*name) || copy.is_some() && session.moving.has_seen(*name) {
@@ -211,8 +211,8 @@ impl Shard {
                 self.shared.counters.duplicate_suppressed(1);
                 self.shared.ledger.settle(Settled::HadAlready, copy.message.class, 1);
                 debts::delete(no, &copy, batch);
-            } else if let Some(id) = unsent.get(name)
-                && let Some(entry) = session.outbound.release_unsent(*id, *name)
+            } else if let Some(id) = unreceived.get(name)
+                && let Some(entry) = session.outbound.release_received(*id, *name)
                 && entry.marked
             {
                 // A yet older segment has it in flight: a PUBLISH would be a new message to the client.
@@ -297,7 +297,7 @@ pub(super) fn would_pass_its_line(session: &Session, message: &Message, place: O
     session.moving.sorts() && session.outbound.after(place).any(is_earlier)
 }
 
-/// `late` has its place at the end of the queue. If a segment brought later messages of its line before, these go
+/// `late` has its place at the end of the queue. If later messages of its line have come before, these go
 /// behind it, with all of their publisher that follows them.
 pub(super) fn put_behind(
     session: &mut Session,
@@ -307,7 +307,8 @@ pub(super) fn put_behind(
     batch: &mut Batch,
 ) {
     let moves = &session.moving;
-    if !(moves.sorts() && moves.straight.is_overtaken(late)) {
+    let by_segment = moves.sorts() && moves.straight.is_overtaken(late);
+    if !(by_segment || moves.hold_until.is_some() && moves.straight.has_skipped(late)) {
         return;
     }
     let mut follows = false;

@@ -232,6 +232,13 @@ impl Straight {
         line.is_some_and(|line| line.logs.iter().any(|reach| reach.last > message.id))
     }
 
+    /// Whether a later message of the same line has come straight. A leaf's line has such gaps if it has gone
+    /// through a server that lacked the route.
+    pub(crate) fn has_skipped(&self, message: &Message) -> bool {
+        let line = self.line(self.source(&message.publisher, message.class), message.id.node);
+        line.is_some_and(|line| line.last > Some(message.id))
+    }
+
     /// Notes that an older segment holds a message, which `may_wait` if the segment says that it is ahead.
     /// `here` is this node.
     pub(crate) fn note_in_log(

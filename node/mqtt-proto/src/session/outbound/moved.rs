@@ -84,9 +84,15 @@ impl Outbound {
     /// Notes that the client has a message that is in flight under this id, and that its present
     /// connection was not told of: PUBREL is due for it, and no PUBLISH. `None` if there is no such.
     pub fn release_unsent(&mut self, id: PacketId, message: MessageId) -> Option<&Entry> {
+        self.inflight.get(id).filter(|inflight| !inflight.sent)?;
+        self.release_received(id, message)
+    }
+
+    /// The same, also if the PUBLISH has been sent again: that connection may be dead, and the next must not get it.
+    #[doc(hidden)]
+    pub fn release_received(&mut self, id: PacketId, message: MessageId) -> Option<&Entry> {
         let inflight = self.inflight.get_mut(id)?;
-        let is_due = inflight.state == InflightState::Published && !inflight.sent;
-        if !is_due || inflight.entry.name() != message {
+        if inflight.state != InflightState::Published || inflight.entry.name() != message {
             return None;
         }
         (inflight.state, inflight.aside) = (InflightState::Released, false);

@@ -132,6 +132,21 @@ fn what_a_later_log_may_know_to_be_received_waits_for_it() {
 }
 
 #[test]
+fn a_message_that_was_published_again_is_only_released_on_the_next_connection() {
+    let mut outbound = Outbound::new(2, LIMITS);
+    outbound.connected(10);
+    let sent = entry(0, 7, QoS::ExactlyOnce);
+    let message = sent.message.id;
+    outbound.push_inflight(id(3), sent, InflightState::Published);
+    assert!(outbound.next_step().is_some());
+    assert!(outbound.release_unsent(id(3), message).is_none());
+    assert!(outbound.release_received(id(3), message).is_some());
+    outbound.disconnected();
+    outbound.connected(10);
+    assert_eq!(outbound.next_step(), Some(Step::ReleaseAgain(id(3))));
+}
+
+#[test]
 fn a_full_queue_refuses_and_keeps_what_it_has() {
     let mut outbound = Outbound::new(0, LIMITS);
     for seq in 1..=4 {
