@@ -37,7 +37,15 @@
  * @property {string[]} publish
  */
 
-/** @typedef {{ node_id: string, grant: Grant, draining: string[], draining_areas: string[] }} NodeGrant */
+/**
+ * @typedef {object} NodeGrant
+ * @property {string} node_id
+ * @property {Grant} grant
+ * @property {string[]} draining
+ * @property {string[]} draining_areas
+ * @property {string[]} draining_regions
+ */
+
 /** @typedef {{ node_id: string, state: 'unused' | 'used' | 'expired', expires_at: string }} Token */
 
 /** @typedef {{ target: string, key: string, value: string | null }} Edit */

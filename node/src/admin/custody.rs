@@ -13,6 +13,7 @@ use verge_broker_core::hub::Hub;
 use verge_broker_core::internal::{Holdings, Loss, Part};
 use verge_broker_core::shard::api::{Answer, DrainView, Mail, Query};
 use verge_model::{NodeId, NodeKey};
+use verge_runtime::clock;
 use verge_service::admin::metrics::Families;
 use verge_service::admin::page::ApiError;
 use verge_service::admin::remote::Call;
@@ -24,6 +25,9 @@ use crate::mailbox::shard::{Mailboxes, ShardMail};
 
 /// A drain has failed when nothing has left the node for so long.
 const STALLED_AFTER: Duration = Duration::from_secs(15);
+
+/// How often a drain's progress is read.
+const LOOK: Duration = Duration::from_millis(50);
 
 /// Most nodes that an answer names.
 const PEERS_NAMED: usize = 10;
@@ -99,6 +103,22 @@ impl Remainder {
                 .collect(),
             waits_for: peers.into_iter().take(PEERS_NAMED).collect(),
         }
+    }
+}
+
+/// Ends when a draining node is empty, or nothing more leaves it.
+pub(crate) async fn emptied(mailboxes: &Mailboxes) {
+    let mut progress = Progress::new(clock::instant());
+    while let Ok(left) = Remainder::of(mailboxes).await
+        && !left.is_empty()
+    {
+        if left.is_stranded() || progress.has_stalled(left.total(), clock::instant()) {
+            if left.total() > 0 {
+                tracing::warn!(sessions = left.view.sessions, held = %left.held, "not all was handed over; the rest stays on this disk");
+            }
+            break;
+        }
+        tokio::time::sleep(LOOK).await;
     }
 }
 
@@ -242,7 +262,7 @@ mod tests {
 
     #[test]
     fn only_a_new_low_is_progress() {
-        let start = verge_runtime::clock::instant();
+        let start = clock::instant();
         let mut progress = Progress::new(start);
         let looks = [(0, 9), (10, 8), (20, 12), (24, 9), (25, 8)];
         let stalled = looks

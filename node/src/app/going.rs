@@ -10,7 +10,7 @@ use verge_mesh_proto::Service;
 use verge_runtime::clock;
 
 use super::Node;
-use crate::admin::custody::{Progress, Remainder};
+use crate::admin::custody;
 use crate::mailbox::shard::{Mailboxes, ShardMail};
 
 /// How often it is looked how far the shards are.
@@ -36,7 +36,7 @@ const OUTCOME_SHOWN: Duration = Duration::from_secs(1);
 impl Node {
     /// Begins to empty the node, or lets it serve again.
     pub(super) fn set_empty(&self, empty: bool) {
-        tracing::info!(empty, "an operator changed the drain state");
+        tracing::info!(empty, "the drain state has changed");
         let plan = empty.then_some(DrainPlan { over: AT_LEISURE, ends: false });
         self.tell_service(empty);
         tell_shards(&self.mailboxes, plan);
@@ -87,18 +87,7 @@ impl Node {
 
 /// Ends when the node is empty, or nothing more leaves it.
 pub(super) async fn emptied(mailboxes: Mailboxes) {
-    let mut progress = Progress::new(clock::instant());
-    while let Ok(left) = Remainder::of(&mailboxes).await
-        && !left.is_empty()
-    {
-        if left.is_stranded() || progress.has_stalled(left.total(), clock::instant()) {
-            if left.total() > 0 {
-                tracing::warn!(sessions = left.view.sessions, held = %left.held, "not all was handed over; the rest stays on this disk");
-            }
-            break;
-        }
-        tokio::time::sleep(LOOK).await;
-    }
+    custody::emptied(&mailboxes).await;
     tokio::time::sleep(OUTCOME_SHOWN).await;
 }
 

@@ -7,5 +7,6 @@ mod desk;
 mod enrolment;
 mod grants;
 mod leaves;
+mod moves;
 mod one_view;
 mod seen;

@@ -32,6 +32,7 @@ impl MeshCore {
                 tracing::warn!(peer = %node, "a node was away for longer than mesh.forget_after");
             }
         }
+        self.drop_routes_of_moved();
         self.own_routes.truncate();
         self.regions.logs().for_each(OwnRoutes::truncate);
     }
@@ -132,12 +133,11 @@ impl MeshCore {
     }
 
     /// Drops the log for a leaf of another region. It holds only retained values and warnings that were written
-    /// while the unit was a peer, and that its regional nodes get too. A unit that has moved from this region
-    /// has left its routes here, and keeps its log: nobody else has those messages.
+    /// while the unit was a peer, and that its regional nodes get too. A unit that has [moved](super::moved)
+    /// keeps its log: nobody else has those messages.
     #[inline]
     pub(super) fn drop_log_if_far_leaf(&mut self, node: NodeKey) {
-        let is_far =
-            |info: &NodeInfo| info.region != self.own.region && self.replicas.head(node).is_none();
+        let is_far = |info: &NodeInfo| info.region != self.own.region && !self.has_moved_away(node);
         if self.is_leaf(node) && self.own.serves_clients() && self.info(node).is_some_and(is_far) {
             self.senders.forget(node, &mut self.fx);
         }

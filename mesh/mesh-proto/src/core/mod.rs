@@ -30,6 +30,7 @@ mod grants;
 mod leaf_commands;
 mod leaves;
 mod links;
+mod moved;
 pub(crate) mod neighbours;
 mod new_disk;
 mod overtaking;
@@ -97,6 +98,7 @@ pub struct MeshCore {
     wall_clocks: WallClocks,
     settings: Settings,
     new_disks: new_disk::NewDisks,
+    moved: moved::Moved,
     /// Only in a node that can take part in a mesh with leaves.
     leaves: Option<Box<leaves::Leaves>>,
     sources: first_routes::Sources,
@@ -213,6 +215,7 @@ impl MeshCore {
             counters: Counters::default(),
             settings: Settings::default(),
             new_disks: <_>::default(),
+            moved: <_>::default(),
             leaves: None,
             sources: <_>::default(),
             starts: <_>::default(),

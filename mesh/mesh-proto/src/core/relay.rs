@@ -90,9 +90,9 @@ impl MeshCore {
             self.membership.is_up(*peer) && self.fx.link(*peer, *kind) != LinkState::Established
         });
         let (mut due, mut unanswered) = (Vec::new(), 0);
-        for peer in
-            self.membership.up().into_iter().filter(|peer| self.membership.keeps_link_to(*peer))
-        {
+        let is_wanted =
+            |peer: &NodeKey| self.membership.keeps_link_to(*peer) || self.owes_moved(*peer);
+        for peer in Vec::from_iter(self.membership.up().into_iter().filter(is_wanted)) {
             for kind in LinkKind::ALL {
                 let state = self.fx.link(peer, kind);
                 if state == LinkState::Established {

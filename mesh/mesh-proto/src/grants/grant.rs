@@ -29,6 +29,9 @@ pub struct Grant {
     /// Earlier areas, which drain in the same way. `None` is anywhere.
     #[serde(default)]
     pub draining_areas: Vec<Option<(LatLon, u32)>>,
+    /// Earlier regions, in which it may still link to hand its sessions over. Only its setting has them.
+    #[serde(skip)]
+    pub draining_regions: Vec<String>,
 }
 
 /// How a handshake exceeds a grant.
@@ -64,20 +67,26 @@ impl Grant {
             publish: vec!["#".to_owned()],
             draining: Vec::new(),
             draining_areas: Vec::new(),
+            draining_regions: Vec::new(),
         }
     }
 
     /// The value of its setting.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        postcard::to_stdvec(self).expect("a vector can grow").into()
+        let mut value = postcard::to_stdvec(self).expect("a vector can grow");
+        if !self.draining_regions.is_empty() {
+            value = postcard::to_extend(&self.draining_regions, value).expect("a vector can grow");
+        }
+        value.into()
     }
 
     /// The inverse of [`Self::encode`].
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
         // The zeros are empty lists, for a value that ends before those that drain.
-        postcard::from_bytes(&[value, &[0, 0]].concat()).ok()
+        let (grant, draining_regions) = postcard::from_bytes(&[value, &[0; 3]].concat()).ok()?;
+        Some(Self { draining_regions, ..grant })
     }
 
     /// Lets the node deliver what it has acknowledged under `before`.
@@ -87,18 +96,28 @@ impl Grant {
         self.draining = earlier;
         let areas = before.draining_areas.into_iter().chain([before.area]);
         self.draining_areas = areas.filter(|it| !includes(self.area, *it)).collect();
+        let regions = before.draining_regions.into_iter().chain([before.region]);
+        self.draining_regions = regions.filter(|it| *it != self.region).collect();
     }
 
-    /// Whether earlier topics or areas are still accepted.
+    /// Whether earlier topics, areas or regions are still accepted.
     #[must_use]
     pub fn is_draining(&self) -> bool {
+        self.drains_messages() || !self.draining_regions.is_empty()
+    }
+
+    /// Whether earlier topics or areas are.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn drains_messages(&self) -> bool {
         !self.draining.is_empty() || !self.draining_areas.is_empty()
     }
 
-    /// Accepts earlier topics and areas no longer.
+    /// Accepts earlier topics, areas and regions no longer.
     pub fn end_draining(&mut self) {
         self.draining.clear();
         self.draining_areas.clear();
+        self.draining_regions.clear();
     }
 
     /// Whether it limits the node's topics or area.
@@ -135,7 +154,13 @@ impl Grant {
     }
 
     pub(super) fn check_info(&self, info: &NodeInfo) -> Result<(), Excess> {
-        self.check(info.role, &info.region, info.position)?;
+        match self.draining_regions.contains(&info.region) {
+            // It has yet to restart with this grant.
+            true => {
+                self.check(info.role, &self.region, info.position.filter(|at| !self.drains_at(*at)))
+            }
+            false => self.check(info.role, &info.region, info.position),
+        }?;
         let is_local = |host| ip(host).is_some_and(|it| it.is_loopback() || it.is_unspecified());
         let mut hosts = info.listeners.iter().map(|url| split(url).map(|it| it.1));
         let is_granted = self.hosts.is_empty()

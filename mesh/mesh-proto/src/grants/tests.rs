@@ -112,6 +112,22 @@ fn a_grant_that_ends_before_its_last_field_is_read() {
 }
 
 #[test]
+fn a_node_may_link_in_its_earlier_region_until_the_draining_ends() {
+    let mut moved = Grant { region: "elsewhere".into(), ..grant() };
+    moved.drain_from(grant());
+    let mut moved = Grant::decode(&moved.encode()).unwrap();
+    assert!(moved.is_draining() && !moved.drains_messages());
+    assert_eq!(moved.check_info(&unit()), Ok(()));
+    let promoted = NodeInfo { role: Role::Regional, ..unit() };
+    assert_eq!(moved.check_info(&promoted), Err(Excess::Role(Role::Regional)));
+    let mut back = grant();
+    back.drain_from(moved.clone());
+    assert_eq!(back.draining_regions, ["elsewhere"]);
+    moved.end_draining();
+    assert_eq!(moved.check_info(&unit()), Err(Excess::Region(unit().region)));
+}
+
+#[test]
 fn the_same_or_a_wider_area_does_not_drain() {
     for (metres, drains) in [(Some(999), true), (Some(1_000), false), (None, false)] {
         let mut next = Grant { area: unit().position.zip(metres), ..grant() };

@@ -90,6 +90,16 @@ impl Membership {
         }
     }
 
+    /// A new leaf keeps no link to a node of another region, and may have lost it before it heard of its servers.
+    pub(super) fn join_again(&mut self, peer: NodeKey, now: Millis) {
+        if self.roster.is_leaf && self.servers().next().is_none() {
+            let led_there =
+                |addr| self.joins.get(&addr).is_some_and(|join| join.node == Some(peer));
+            self.dialer
+                .hurry(now, |target| matches!(target, Target::Join(addr) if led_there(addr)));
+        }
+    }
+
     /// Dials whom it is time to.
     pub(super) fn dial_due(&mut self, now: Millis, fx: &mut Effects) {
         if self.dialer.poll_timeout().is_none_or(|due| due > now) {

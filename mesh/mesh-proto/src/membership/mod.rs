@@ -288,6 +288,7 @@ impl Membership {
     /// A link is gone.
     pub(crate) fn link_down(&mut self, peer: NodeKey, now: Millis, fx: &Effects) {
         self.want_links(peer, now, fx);
+        self.join_again(peer, now);
     }
 
     /// A peer knows this life or a later one of this node; returns whether it is a later one.

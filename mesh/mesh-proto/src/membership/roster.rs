@@ -10,7 +10,7 @@ use super::{Member, Membership};
 use crate::config::NodeInfo;
 use crate::effects::Effects;
 use crate::limits::{MEMBERS_MAX, ROSTER_GRACE};
-use crate::output::LinkKind;
+use crate::output::{LinkKind, Output};
 use crate::wire::{Listing, Reach};
 
 #[derive(Debug, Default)]
@@ -91,10 +91,18 @@ impl Membership {
         };
         let is_new = member.info.is_none();
         // A peer's handshake must find the log id that it had before.
-        let takes_info = is_new || is_linked && !is_peer && member.info.as_ref() != Some(info);
+        let is_news = !is_peer && member.info.as_ref() != Some(info);
+        // It may never greet this node again.
+        let earlier = member.info.as_ref().filter(|known| known.incarnation < info.incarnation);
+        let has_new_region = earlier.is_some_and(|known| known.region != info.region);
+        member.has_left &= !(is_linked && earlier.is_some());
+        let takes_info = is_new || is_linked && (is_news || has_new_region);
         let has_moved = is_linked && member.addr != info.mesh_addr;
         if takes_info {
             member.info = Some(info.clone());
+        }
+        if takes_info && has_new_region && member.told {
+            fx.push(Output::MemberUp(info.clone()));
         }
         if has_moved {
             member.addr = info.mesh_addr;

@@ -30,7 +30,10 @@ export function grantTable(after) {
       { title: 'Area', cell: ({ grant }) => (grant.area ? code(grant.area) : 'anywhere') },
       { title: 'Hosts', cell: (it) => lines(it.grant.hosts, 'any') },
       { title: 'May publish on', cell: (it) => lines(it.grant.publish, 'nothing') },
-      { title: 'Draining', cell: (it) => lines([...it.draining, ...it.draining_areas], '') },
+      {
+        title: 'Draining',
+        cell: (it) => lines([...it.draining, ...it.draining_areas, ...it.draining_regions], ''),
+      },
     ],
     actions: may('administrator') ? [{ label: 'Edit', run: (it) => askEdit(it, after) }] : [],
   };

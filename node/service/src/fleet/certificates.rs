@@ -26,8 +26,9 @@ const RETRY_MAX: Duration = Duration::from_secs(300);
 /// A node that has had no link or has refused settings for so long asks its issuer, since its grant or
 /// the issuers may have changed.
 const UNLINKED_MAX: Duration = Duration::from_secs(5);
-/// The same for a node that has just enrolled. More likely, its issuer is busy with many others.
-const UNLINKED_MAX_NEW: Duration = Duration::from_secs(45);
+/// The same for a node that has just enrolled, or that has lost its links and is refused by nobody. More likely,
+/// its regional node is restarting, or busy with many others.
+const UNLINKED_MAX_LONG: Duration = Duration::from_secs(45);
 
 const NOT_RENEWED: &str = "the certificate is not renewed";
 
@@ -41,7 +42,7 @@ const SECTIONS: [(&str, &str); 3] = [
 pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) {
     let (mut linked_at, mut next_at, mut pause) = (instant(), instant(), LOOK);
     let (mut refused_token, mut fetched, mut was_linked) = (None, Vec::new(), false);
-    let (mut looks, mut had_link) = (Pace::new(LOOK), false);
+    let (mut looks, mut had_link, mut ups_when_linked) = (Pace::new(LOOK), false, 0);
     fleet
         .started_with
         .fleet
@@ -59,12 +60,17 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
             return;
         };
         let is_refusing = fleet.authority.refusal().is_some();
-        let is_new = fleet.managed.has_just_enrolled && !was_linked;
-        let patience = if is_new { UNLINKED_MAX_NEW } else { UNLINKED_MAX };
+        let (ups, open) = links.as_ref().map_or((0, 0), |it| (it.stats().ups, it.links().len()));
+        let can_wait = match was_linked {
+            // A peer that refuses a grant closes a link that was up.
+            true => !is_refusing && ups - ups_when_linked <= open as u64,
+            false => fleet.managed.has_just_enrolled,
+        };
+        let patience = if can_wait { UNLINKED_MAX_LONG } else { UNLINKED_MAX };
         let is_linked = fleet.issuer.is_some() || !host.linked().is_empty() && !is_refusing;
         // The last look may be a heartbeat ago, but losing a link is input.
         if std::mem::replace(&mut had_link, is_linked) || is_linked {
-            (linked_at, was_linked) = (instant(), true);
+            (linked_at, was_linked, ups_when_linked) = (instant(), true, ups);
         }
         let token_file = fleet.started_with.fleet.join_token_file.as_deref();
         let token = token_file.and_then(|it| Token::read(it).ok());
@@ -92,8 +98,10 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
         } else if next_at <= instant() {
             let asked =
                 ask((fleet, host), (&enrolment, &identity), token.as_ref(), links.as_ref()).await;
-            let outcome =
-                asked.and_then(|it| install((fleet, host), enrolment, it, token.as_ref()));
+            let outcome = match asked {
+                Ok(given) => install((fleet, host), enrolment, given, token.as_ref()).await,
+                Err(error) => Err(error),
+            };
             if outcome.is_ok() {
                 fetched = announced;
             }
@@ -143,7 +151,7 @@ async fn ask(
     }
 }
 
-fn install(
+async fn install(
     (fleet, host): (&Fleet, &dyn Host),
     before: Enrolment,
     given: Credentials,
@@ -154,6 +162,7 @@ fn install(
     if let Some(token) = token {
         (after.token, after.defaults) = (token.hash(), given.defaults);
     }
+    let moves = after.grant.region != fleet.started_with.node.region;
     let restarts = needs_restart(&after.grant, &before.grant) || after.defaults != before.defaults;
     fleet.managed.update(|state| state.enrolment = Some(after))?;
     if restarts {
@@ -165,6 +174,11 @@ fn install(
     }
     host.merge(given.settings);
     if restarts {
+        if moves {
+            // Only a handover keeps a session's messages in order, and single, across a border.
+            tracing::info!("draining before the move to another region");
+            host.drain().await;
+        }
         tracing::info!("restarting for a changed grant");
         fleet.managed.restart();
     } else if given.chains.is_some() {

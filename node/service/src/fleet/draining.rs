@@ -3,11 +3,14 @@
 //! ```text
 //! the node gets the grant, and refuses them ─▶ its backlog leaves ─▶ an issuer signs that ─▶ receivers refuse them
 //! ```
+//!
+//! An earlier region is accepted until the node has restarted in the new one, so that it can hand its sessions over.
 
 use std::time::Duration;
 
 use axum::http::Method;
 use verge_mesh_proto::grants::DRAINED_PREFIX;
+use verge_model::NodeId;
 use verge_runtime::idle::Pace;
 use verge_storage::{LogBounds, LogKey};
 
@@ -78,18 +81,26 @@ pub(super) async fn confirm(fleet: &Fleet, host: &dyn Host) {
     while fleet.issuers().contains(fleet.node()) {
         looks.tick().await;
         for (node, stamp) in fleet.grants.draining() {
-            let Some(way) = way_to(host, &node) else { continue };
-            let call = Call::new(&Method::GET, DRAINED_PATH);
-            let reply = host.remote().ask_by(way, node.key(), call, ANSWER_TIMEOUT).await;
+            let Some(grant) = fleet.grants.get(node.key()) else { continue };
+            let has_arrived = grant.draining_regions.is_empty()
+                || host.region_of(&node).is_some_and(|region| region == grant.region);
             let change =
                 (format!("{DRAINED_PREFIX}{node}"), Some(stamp.to_be_bytes().to_vec().into()));
-            if reply.and_then(|it| serde_json::from_slice(&it.body).ok()) == Some(stamp)
+            if has_arrived
+                && (!grant.drains_messages() || drained_stamp(host, &node).await == Some(stamp))
                 && host.publish(vec![change]).await
             {
                 tracing::info!(%node, "the backlog under the node's earlier grant is delivered");
             }
         }
     }
+}
+
+/// The stamp of the grant under which a node says that its backlog has left.
+async fn drained_stamp(host: &dyn Host, node: &NodeId) -> Option<u64> {
+    let call = Call::new(&Method::GET, DRAINED_PATH);
+    let reply = host.remote().ask_by(way_to(host, node)?, node.key(), call, ANSWER_TIMEOUT).await?;
+    serde_json::from_slice(&reply.body).ok()
 }
 
 #[cfg(test)]

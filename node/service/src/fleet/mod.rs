@@ -116,6 +116,18 @@ pub trait Host: Send + Sync + 'static {
         Box::pin(async { false })
     }
 
+    /// The region in which a member runs.
+    #[doc(hidden)]
+    fn region_of(&self, _node: &NodeId) -> Option<String> {
+        None
+    }
+
+    /// Drains the node, and ends when it is empty or nothing more leaves it.
+    #[doc(hidden)]
+    fn drain(&self) -> Pin<Box<dyn Future<Output = ()> + '_>> {
+        Box::pin(async {})
+    }
+
     /// Its requests to other nodes.
     fn remote(&self) -> &Remote;
 

@@ -323,7 +323,7 @@ impl Fleet {
             Alarm::new(
                 "grant",
                 format!(
-                    "{node} is draining: its earlier topics and area are accepted until its backlog has left"
+                    "{node} is draining: its earlier topics, area and region are accepted until its backlog has left"
                 ),
             )
         }));

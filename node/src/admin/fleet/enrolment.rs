@@ -42,7 +42,7 @@ pub(super) struct GrantFields {
     hosts: Option<Vec<String>>,
     /// Filters of the topics on which it may originate messages; at first `#`.
     publish: Option<Vec<String>>,
-    /// Refuse its earlier topics and area at once, and so drop its backlog on them.
+    /// Refuse its earlier topics, area and region at once, and so drop its backlog on them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     drop_backlog: bool,
 }
@@ -55,6 +55,8 @@ pub(super) struct NodeGrant {
     draining: Vec<String>,
     /// The same for areas, one of which may be `anywhere`.
     draining_areas: Vec<String>,
+    /// Earlier regions, in which it may link until it has moved.
+    draining_regions: Vec<String>,
 }
 
 #[derive(Debug, Deserialize, ToSchema)]
@@ -147,6 +149,7 @@ pub(super) async fn grants(
                 drop_backlog: false,
             },
             draining: it.draining,
+            draining_regions: it.draining_regions,
             draining_areas: it
                 .draining_areas
                 .iter()
@@ -173,9 +176,9 @@ pub(super) async fn set_grant(
         () if !admin.shared.grants.is_enforced() => {
             Some("violations are only counted until fleet.grants is enforce")
         }
-        () if admin.shared.grants.draining().contains_key(&node) => {
-            Some("other nodes accept its earlier topics and area until its backlog has left")
-        }
+        () if admin.shared.grants.draining().contains_key(&node) => Some(
+            "other nodes accept its earlier topics, area and region until its backlog has left",
+        ),
         () => None,
     };
     changed(
@@ -231,9 +234,10 @@ async fn store_grant(
             "'{node}' has run without a grant, and would lose its backlog beyond this one: grant all topics and no area until it has linked, or use --drop-backlog"
         )));
     }
-    if grant.draining.len().max(grant.draining_areas.len()) > 2 * ITEMS_MAX {
+    let earlier = [grant.draining.len(), grant.draining_areas.len(), grant.draining_regions.len()];
+    if earlier.into_iter().any(|count| count > 2 * ITEMS_MAX) {
         return Err(conflict(
-            "too many earlier filters or areas are still draining: wait, or drop the backlog",
+            "too many earlier filters, areas or regions are still draining: wait, or drop the backlog",
         ));
     }
     if before.zip(member.role).is_some_and(|(before, role)| {

@@ -106,6 +106,17 @@ impl Host for Admin {
         Box::pin(async { topology.await.ok().flatten().is_some_and(|it| it.leaves > 0) })
     }
 
+    fn region_of(&self, node: &NodeId) -> Option<String> {
+        self.mesh.load().members.iter().find(|it| it.node_id == node.as_str())?.region.clone()
+    }
+
+    fn drain(&self) -> Pin<Box<dyn Future<Output = ()> + '_>> {
+        self.wanted.send_modify(|wanted| {
+            *wanted = if *wanted == Wanted::Serving { Wanted::Empty } else { *wanted };
+        });
+        Box::pin(super::custody::emptied(&self.mailboxes))
+    }
+
     fn remote(&self) -> &Remote {
         &self.remote
     }

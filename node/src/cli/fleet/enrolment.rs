@@ -27,7 +27,7 @@ struct GrantArgs {
     /// Topics on which it may originate messages; repeatable; at first '#'
     #[arg(long, value_name = "FILTER")]
     publish: Option<Vec<String>>,
-    /// Refuse its earlier topics and area at once, and so drop its backlog on them
+    /// Refuse its earlier topics, area and region at once, and so drop its backlog on them
     #[arg(long)]
     drop_backlog: bool,
 }
@@ -108,12 +108,22 @@ pub(super) fn grants(args: &CtlArgs, options: &GrantsArgs, page: &str) -> Result
         None => listed(
             args,
             &format!("grants{page}"),
-            &["NODE", "ROLE", "REGION", "AREA", "HOSTS", "PUBLISH", "DRAINING", "DRAINING AREAS"],
+            &[
+                "NODE",
+                "ROLE",
+                "REGION",
+                "AREA",
+                "HOSTS",
+                "PUBLISH",
+                "DRAINING",
+                "DRAINING AREAS",
+                "DRAINING REGIONS",
+            ],
             |it| {
                 [
                     fields(it, &["node_id"]),
                     fields(&it["grant"], &["role", "region", "area", "hosts", "publish"]),
-                    fields(it, &["draining", "draining_areas"]),
+                    fields(it, &["draining", "draining_areas", "draining_regions"]),
                 ]
                 .concat()
             },

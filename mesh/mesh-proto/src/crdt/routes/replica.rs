@@ -260,6 +260,14 @@ impl Replicas {
         report(self.speaks, origin, Vec::new(), removed, fx);
     }
 
+    /// Removes the routes of an origin, and keeps its head.
+    pub(crate) fn clear(&mut self, origin: NodeKey, fx: &mut Effects) {
+        let Some(replica) = self.origins.get_mut(&origin) else { return };
+        fx.batch.delete_routes_of(self.speaks.stored_as(origin));
+        let removed = std::mem::take(&mut replica.routes).filters().collect();
+        report(self.speaks, origin, Vec::new(), removed, fx);
+    }
+
     /// Every known route, by origin and filter.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeKey, Arc<str>)> {
         self.origins
