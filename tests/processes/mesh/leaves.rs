@@ -170,3 +170,22 @@ fn an_idle_unit_sleeps() {
         a.wake_ups().saturating_sub(before) < 30
     });
 }
+
+#[test]
+fn under_strict_a_publisher_waits_until_a_server_has_its_message() {
+    let site = Site::new();
+    let [r, a, b, _c] = region(&site, ["session.copies=2", "session.copies_promise=strict"]);
+    let mut reader = client("reader", &b);
+    reader.subscribe("t", AtLeastOnce);
+    let mut writer = Client::v4("writer").with_clean_start();
+    writer.connect(a.mqtt);
+    writer.publish("t", "0", AtLeastOnce);
+    writer.settle();
+    r.signal("STOP");
+    writer.publish("t", "1", AtLeastOnce);
+    writer.work(millis(500));
+    assert_eq!(writer.unacknowledged(), 1);
+    r.signal("CONT");
+    writer.settle();
+    receive(&mut reader, 0..2);
+}

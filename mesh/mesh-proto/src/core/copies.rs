@@ -40,6 +40,19 @@ impl MeshCore {
     /// How far the log of a class for a peer is.
     #[must_use]
     pub fn log_place(&self, peer: NodeKey, class: Class) -> LogPlace {
-        self.senders.place(peer, class)
+        match self.regions.is_region(peer) {
+            true => LogPlace {
+                last: self.carries.last(peer, class),
+                acked: self.carries.moved(peer, class),
+            },
+            false => self.senders.place(peer, class),
+        }
+    }
+
+    /// The node to whose log the rows of a region's log are moved now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn relay_of(&self, region: NodeKey, class: Class) -> Option<NodeKey> {
+        self.regions.is_region(region).then(|| self.regions.ways().in_order(region, class))?
     }
 }

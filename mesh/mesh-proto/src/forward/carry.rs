@@ -143,6 +143,11 @@ impl Carries {
         self.logs.get(&(region, class)).map_or(0, |log| log.moved)
     }
 
+    /// The last row of a log.
+    pub(crate) fn last(&self, region: NodeKey, class: Class) -> u64 {
+        self.logs.get(&(region, class)).map_or(0, |log| log.last)
+    }
+
     /// Messages that wait for somebody to carry them.
     pub(crate) fn held(&self) -> impl Iterator<Item = (NodeKey, Class, u64)> {
         let held = self.logs.iter().map(|((region, class), log)| (*region, *class, log.left()));

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use verge_mesh_proto::internal::BEYOND;
 use verge_model::{Class, Millis, NodeKey, Now};
 
 use super::copies::STALLED_AFTER;
@@ -33,10 +34,20 @@ struct Awaited {
     /// Where the copies of its rows are in the log for a backup node; `None`: it has none.
     copied: Option<(Option<NodeKey>, u64)>,
     /// What it added to logs for others, and is not in their custody.
-    logs: Vec<(NodeKey, Class, u64)>,
+    logs: Vec<Row>,
+    /// Whether it may have messages that a [change](super::change) keeps out of the logs.
+    is_kept_back: bool,
     /// When those nodes count as stalled, so that this one keeps the messages for them.
     stalled_at: Option<Millis>,
     what: Waits,
+}
+
+/// A place in the log for a node or a region.
+#[derive(Debug, Clone, Copy)]
+struct Row {
+    peer: NodeKey,
+    class: Class,
+    seq: u64,
 }
 
 #[derive(Debug)]
@@ -102,14 +113,18 @@ impl Hub {
         stalled_at: Option<Millis>,
         what: Waits,
     ) {
-        let place = |peer, class| self.core.log_place(peer, class).last;
         let copied = elsewhere.sessions.then(|| {
             let buddy = self.shared.copies.buddy();
-            (buddy, buddy.map_or(0, |buddy| place(buddy, Class::Copies)))
+            (buddy, buddy.map_or(0, |buddy| self.end_of(buddy, Class::Copies).seq))
         });
-        let logs = elsewhere.logs.iter().map(|(peer, class)| (*peer, *class, place(*peer, *class)));
-        let awaited = Awaited { copied, logs: logs.collect(), stalled_at, what };
+        let logs = elsewhere.logs.iter().map(|(peer, class)| self.end_of(*peer, *class));
+        let is_kept_back = matches!(line, Line::Shard(_)) && self.shared.leaves.is_changing();
+        let awaited = Awaited { copied, logs: logs.collect(), is_kept_back, stalled_at, what };
         self.withheld.lines.entry(line).or_default().push_back(awaited);
+    }
+
+    fn end_of(&self, peer: NodeKey, class: Class) -> Row {
+        Row { peer, class, seq: self.core.log_place(peer, class).last }
     }
 
     /// Lets go what is elsewhere by now, each line in its order.
@@ -144,9 +159,26 @@ impl Hub {
 
     fn is_elsewhere(&self, awaited: &mut Awaited, now: Now) -> bool {
         let (core, is_stalled) = (&self.core, awaited.stalled_at.is_some_and(|at| at <= now.mono));
-        // For a node that is found dead this one keeps it; whoever takes its sessions over asks.
-        awaited.logs.retain(|(peer, class, seq)| {
-            core.log_place(*peer, *class).acked < *seq && core.is_up(*peer) && !is_stalled
+        if awaited.is_kept_back && self.shared.leaves.is_changing() {
+            return false;
+        }
+        if std::mem::take(&mut awaited.is_kept_back) {
+            let of_nodes = core.held_for_peers().into_iter().map(|log| (log.peer, log.class));
+            let all = of_nodes.chain(Class::ALL.map(|class| (BEYOND, class)));
+            awaited.logs = all.map(|(peer, class)| self.end_of(peer, class)).collect();
+        }
+        let is_taken = |row: &Row| core.log_place(row.peer, row.class).acked >= row.seq;
+        // A region's log, such as a leaf's for its servers, is moved to a relay's first. Only publishers wait for
+        // that, because two relays would wait for each other.
+        let is_publishers = matches!(awaited.what, Waits::Shard(..));
+        awaited.logs.retain_mut(|row| {
+            match core.relay_of(row.peer, row.class).filter(|_| is_publishers) {
+                Some(relay) if is_taken(row) => *row = self.end_of(relay, row.class),
+                Some(_) => return true,
+                None => {}
+            }
+            // For a node that is found dead this one keeps it; whoever takes its sessions over asks.
+            !is_taken(row) && core.is_up(row.peer) && !is_stalled
         });
         let Some((at, seq)) = &mut awaited.copied else { return awaited.logs.is_empty() };
         let Some((buddy, all)) = self.buddy.whole() else { return false };

@@ -114,7 +114,8 @@ impl Shard {
         if !self.shared.copies.is_strict() || Mutation::AckBeforeCopy.is_on() {
             return effects;
         }
-        let (now, asks) = self.turn.keep_promises(ticket, effects, elsewhere.is_nothing());
+        let is_safe = elsewhere.is_nothing() && !self.shared.leaves.is_changing();
+        let (now, asks) = self.turn.keep_promises(ticket, effects, is_safe);
         if asks {
             let shard = self.config.index;
             self.say_of_copies(CopySaid::Await { shard, ticket, elsewhere });
