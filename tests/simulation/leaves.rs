@@ -3,7 +3,8 @@
 use verge_model::Role;
 
 use crate::family::{
-    BLACKOUTS, BORDERS, Family, HASTY, OVERLAPS, READERS, RUSH, SIGNS, STRICT_BORDERS,
+    ABSENCES, BLACKOUTS, BORDERS, BUSY, Family, HASTY, ORDER, OVERLAPS, READERS, RUSH, SENT, SIGNS,
+    STRICT_BORDERS, TAKEOVERS,
 };
 use crate::plan::{Plan, Site};
 use crate::scenario::run;
@@ -91,6 +92,26 @@ fn seeds_that_found_a_fault_with_leaves() {
 #[test]
 fn messages_stay_in_order_when_their_new_server_lacks_the_route_of_a_moved_session() {
     let seed = Topology::ToLeaves.seed(RUSH + 15);
+    holds_unasked(seed..seed + 1);
+}
+
+#[test]
+fn a_publisher_that_moves_during_a_change_waits_for_a_link_that_is_slow_to_come_back() {
+    let seed = Topology::ToAndFro.seed(ORDER + 36);
+    holds_unasked(seed..seed + 1);
+}
+
+#[test]
+fn a_change_keeps_strict_replicas_the_choice_of_a_group_and_the_order_of_wills() {
+    for seed in [BUSY + 207, ABSENCES + 204, TAKEOVERS + 202] {
+        let seed = Topology::ToAndFro.seed(seed);
+        holds_unasked(seed..seed + 1);
+    }
+}
+
+#[test]
+fn a_decommissioned_neighbour_that_comes_back_hands_its_segments_over() {
+    let seed = Topology::NeighboursAndTwoServers.seed(SENT + 9);
     holds_unasked(seed..seed + 1);
 }
 

@@ -230,12 +230,20 @@ impl Planner {
             self.topics.take(message.topic.as_str(), &message.publisher, client, &self.shared)
         });
         let topic = matched_again.as_deref().unwrap_or(topic);
-        let mut plan = self.plan_matches(&topic.matches, message, served, now, batch);
+        let is_kept_back = self.keeps_back(topic, message.qos);
+        let split = if is_kept_back { self.split_offline_groups(topic) } else { None };
+        let now_served = split.as_ref().map_or(&topic.matches, |split| &split.now);
+        let mut plan = self.plan_matches(now_served, message, served, now, batch);
         plan.stored |= stored;
         if message.retain && !stored && message.properties.writer().is_some() {
             self.follow_with_kept(message, |_| true, now, batch, &mut plan);
         }
-        if self.keeps_back(topic, message.qos) && self.defer(topic, message, extent, batch) {
+        let offline = split.as_ref().map_or(&[][..], |split| &split.offline);
+        let is_deferred = is_kept_back && self.defer(topic, message, extent, offline, batch);
+        if !is_deferred && !offline.is_empty() {
+            self.deliver(offline.iter(), message, now, batch, &mut plan);
+        }
+        if is_deferred {
             plan.stored = true;
             // It is too early to say that nobody wants it.
             plan.recipients += 1;

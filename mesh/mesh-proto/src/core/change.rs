@@ -148,6 +148,26 @@ impl MeshCore {
         is_done
     }
 
+    /// A peer that links meanwhile has not heard the announcement, or its answer is lost.
+    pub(super) fn announce_again(&mut self, peer: NodeKey) {
+        let Some(change) = self.leaves.as_mut().map(|leaves| &mut leaves.change) else { return };
+        if let Some(undrained) = &mut change.undrained {
+            undrained.insert(peer);
+            let round = change.round;
+            self.send_topology(peer, TopologyFrame::Drain(round));
+        }
+    }
+
+    /// Whether this new leaf is about to hear from a server which of its groups have members elsewhere.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_groups(&self, now: Millis) -> bool {
+        let has_told = |server| {
+            self.info(server).is_some_and(|info| self.regions.has_heard(info) == Some(true))
+        };
+        self.is_away_for_change(self.own.key(), now) && !self.servers().any(has_told)
+    }
+
     /// Whether a node is out of reach only for a change, its own or this unit's, and so will be back in a moment.
     #[doc(hidden)]
     #[must_use]
@@ -160,7 +180,7 @@ impl MeshCore {
     #[doc(hidden)]
     pub fn seal(&mut self, now: Now) -> Vec<NodeKey> {
         if let Some(leaves) = &mut self.leaves {
-            leaves.change.is_sealed = true;
+            (leaves.change.is_sealed, leaves.change.undrained) = (true, None);
             leaves.change.note_announced(self.own.key(), now.mono);
         }
         let linked = self.fx.peers(LinkKind::Fast).collect();

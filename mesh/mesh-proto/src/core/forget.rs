@@ -54,7 +54,8 @@ impl MeshCore {
     /// Nodes that were forgotten.
     pub fn forgotten(&self) -> impl Iterator<Item = NodeKey> {
         let guests = self.leaves.iter().flat_map(|leaves| leaves.contacts.departed_guests());
-        self.membership.departed().chain(guests)
+        // A former neighbour may be back before a server says so.
+        self.membership.departed().chain(guests.filter(|node| self.info(*node).is_none()))
     }
 
     /// Another node's word of departures.

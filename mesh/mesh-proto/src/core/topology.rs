@@ -276,6 +276,7 @@ impl MeshCore {
             self.review_topology();
         }
         self.tell_state(peer);
+        self.announce_again(peer);
         let server = self.greeted.get(&peer).filter(|info| info.role == Role::Regional);
         let is_unlike = |unit: &&NodeInfo| {
             unit.role == Role::Rsu

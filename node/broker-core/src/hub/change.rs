@@ -168,7 +168,8 @@ impl Hub {
                 // Only a server has the routes of leaves that are off.
                 let may_fetch = !has_server || is_linked;
                 let is_routed = match is_leaf {
-                    true => has_server || !self.core.lacks_routes(),
+                    true if has_server => !self.core.awaits_groups(now.mono),
+                    true => !self.core.lacks_routes(),
                     false => !self.core.lacks_routes() || self.review_routes(may_fetch, now),
                 };
                 is_routed.then(|| {

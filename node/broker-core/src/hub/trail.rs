@@ -19,7 +19,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use rustc_hash::{FxBuildHasher, FxHashMap};
-use verge_mesh_proto::{TrailFrame, TrailWord};
+use verge_mesh_proto::{MeshCore, TrailFrame, TrailWord};
 use verge_model::{Class, ClientKey, Millis, NodeKey, Now};
 
 use super::{Hub, HubOutput};
@@ -145,7 +145,7 @@ impl Hub {
         }
         let client = frame.client.clone();
         if self.holds_trails()
-            || self.first_not_passed(&client).is_some()
+            || self.first_not_passed(&client, now).is_some()
             || !self.carriers(&client, now).is_empty()
         {
             self.core.send_trail(to, frame);
@@ -182,7 +182,7 @@ impl Hub {
     pub(super) fn watch_trails(&mut self, now: Now) {
         let mut due = Vec::new();
         self.trails.askers.retain(|&(peer, class), askers| {
-            let passed = match self.core.is_taken_from(peer, class) {
+            let passed = match gets_on(&self.core, (peer, class), now) {
                 true => self.core.passed_on(peer, class),
                 false => u64::MAX,
             };
@@ -216,7 +216,7 @@ impl Hub {
         if self.holds_trails() {
             return self.trails.held.push(asker);
         }
-        if let Some((log, seq)) = self.first_not_passed(&asker.client) {
+        if let Some((log, seq)) = self.first_not_passed(&asker.client, now) {
             let askers = self.trails.askers.entry(log).or_default();
             if askers.len() < ASKERS_MAX {
                 self.trails.asked += 1;
@@ -242,9 +242,9 @@ impl Hub {
     }
 
     /// A log that gets on and has a message of the client, with the last of these.
-    fn first_not_passed(&self, client: &ClientKey) -> Option<(LogName, u64)> {
+    fn first_not_passed(&self, client: &ClientKey, now: Now) -> Option<(LogName, u64)> {
         self.last_of(client).map(|(log, last)| (log, last.seq)).find(|&((peer, class), seq)| {
-            seq > self.core.passed_on(peer, class) && self.core.is_taken_from(peer, class)
+            seq > self.core.passed_on(peer, class) && gets_on(&self.core, (peer, class), now)
         })
     }
 
@@ -262,6 +262,11 @@ impl Hub {
         let logs = self.trails.logs.iter().map(move |(name, log)| (*name, log.last_of(publisher)));
         logs.filter(|(_, last)| last.seq > 0)
     }
+}
+
+/// Whether a log is being sent, or will be in a moment, after a [change](super::change).
+fn gets_on(core: &MeshCore, (peer, class): LogName, now: Now) -> bool {
+    core.is_taken_from(peer, class) || core.is_away_for_change(peer, now.mono)
 }
 
 #[cfg(test)]

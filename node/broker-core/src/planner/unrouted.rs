@@ -3,17 +3,25 @@
 use std::sync::Arc;
 
 use verge_model::{Extent, Now};
-use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::Batch;
 
 use super::{Plan, Planner};
 use crate::leaves::{Onward, Upward, drop_served};
 use crate::record::{message_from_afar, message_to_record};
-use crate::router::Match;
+use crate::router::presence::Presence;
+use crate::router::{Match, Matches};
 use crate::topic_policy::Scope;
 use crate::topics::Topic;
 use crate::unrouted::Row;
+
+/// The recipients of a message that is kept back.
+pub(super) struct Split {
+    pub(super) now: Matches,
+    /// Members of groups that have no connected one here. The choice is made again with the replay.
+    pub(super) offline: Vec<Match>,
+}
 
 impl Planner {
     /// Whether such a message is stored to be routed later: by this node, or by a leaf's server.
@@ -33,17 +41,39 @@ impl Planner {
             && is_kept(topic, qos)
     }
 
-    /// Stores a message that has been planned for this node. Returns false if it must be forwarded after all.
+    /// A unit that is changing cannot tell whether a group has a connected member elsewhere.
+    #[cold]
+    pub(super) fn split_offline_groups(&self, topic: &Topic) -> Option<Split> {
+        let is_offline = |found: &Match| {
+            let presence = |group: &TopicFilter| self.shared.router.presence(group.as_str());
+            found.share.as_deref().and_then(presence) == Some(Presence::Offline)
+        };
+        let locals = topic.matches.locals.iter().filter(|_| self.shared.leaves.is_changing());
+        let offline = Vec::from_iter(locals.filter(|found| is_offline(found)).cloned());
+        (!offline.is_empty()).then(|| {
+            let mut now = topic.matches.clone();
+            now.locals.retain(|found| !offline.iter().any(|it| it.share == found.share));
+            Split { now, offline }
+        })
+    }
+
+    /// Stores a message that has been planned for this node, but for `offline`. Returns false if it must be forwarded after all.
     #[cold]
     pub(super) fn defer(
         &mut self,
         topic: &Topic,
         message: &Message,
         extent: Extent,
+        offline: &[Match],
         batch: &mut Batch,
     ) -> bool {
         let mut groups = Vec::new();
         self.add_local_groups(topic, message, &mut groups);
+        for group in offline.iter().filter_map(|found| found.share.as_deref()) {
+            // A work queue of that name has the message, and is listed again.
+            let at = groups.iter().position(|served| &**served == group.as_str());
+            at.map(|at| groups.remove(at));
+        }
         let served = self.served_among(&topic.matches.locals);
         // Warnings are replicated records, and repair brings them.
         let Some(log) = self.unrouted.as_mut().filter(|_| self.attachment.is_none()) else {
