@@ -109,12 +109,40 @@ fn a_subscriber_gets_the_retained_values_that_its_unit_has_no_room_for() {
     b.args(["--set", "retained.messages_max=2"]);
     b.start();
     linked(&[&r, &b]);
-    let mut reader = client("reader", &b);
-    reader.subscribe("sign/#", AtLeastOnce);
-    let values = (0..20).map(|_| reader.next()).filter(|it| it.retain).map(|it| it.topic);
-    assert_eq!(std::collections::BTreeSet::from_iter(values).len(), 20);
-    reader.work(millis(300));
-    assert_eq!(reader.take(), None);
+    let _readers = ["first", "second"].map(|id| {
+        let mut reader = client(id, &b);
+        reader.subscribe("sign/#", AtLeastOnce);
+        let values = (0..20).map(|_| reader.next()).filter(|it| it.retain).map(|it| it.topic);
+        assert_eq!(std::collections::BTreeSet::from_iter(values).len(), 20);
+        reader.work(millis(300));
+        assert_eq!(reader.take(), None);
+        reader
+    });
+}
+
+#[test]
+fn a_unit_serves_no_outdated_copy_of_a_value_that_has_grown_beyond_its_room() {
+    let site = Site::new();
+    let [r, a, mut b, _c] = region(&site, []);
+    b.terminate();
+    b.args(["--set", "retained.bytes_max=4KiB"]);
+    b.start();
+    linked(&[&r, &b]);
+    let (mut writer, mut first) = (client("writer", &r), client("first", &b));
+    first.subscribe("sign", AtLeastOnce);
+    let long = "closed".repeat(1_000);
+    for value in ["open", &long] {
+        writer.publish_with("sign", value, AtLeastOnce, true);
+        writer.settle();
+        first.work_until("it has the value", |it| it.has_received(value));
+    }
+    let mut second = client("second", &b);
+    second.subscribe("sign", AtLeastOnce);
+    assert_eq!(second.next().text(), long);
+
+    // This unit has never had a copy.
+    a.ctl(["delete", "retained", "sign"]);
+    until("the value is removed", || r.metric("verge_retained_messages", "") == 0);
 }
 
 #[test]

@@ -78,7 +78,7 @@ fn the_sessions_of_an_enrolled_unit_get_each_message_once_when_it_changes_its_re
 }
 
 #[test]
-fn a_unit_that_comes_back_in_another_region_gets_the_backlog_of_its_former_one() {
+fn a_unit_that_comes_back_in_another_region_gets_its_backlog_and_each_later_message_once() {
     let site = Site::new();
     let node = |name, role, region, join: &[&Node]| {
         let mut node = site.default_mesh_node(name, role, join);
@@ -100,6 +100,14 @@ fn a_unit_that_comes_back_in_another_region_gets_the_backlog_of_its_former_one()
     linked(&[&north, &unit]);
     assert!(car.connect(unit.mqtt));
     receives_only(&mut car, 0..100);
+    // Both regions route for it now.
+    until("the new region wants it", || {
+        south.list("routes").iter().filter(|route| route["filter"] == "t").count() == 2
+    });
+    for (at, first) in [(&south, 100), (&north, 110)] {
+        publish(&mut client(&format!("writer-{first}"), at), first..first + 10);
+        receives_only(&mut car, first..first + 10);
+    }
 }
 
 #[test]

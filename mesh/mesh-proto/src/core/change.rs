@@ -243,8 +243,9 @@ impl MeshCore {
     pub(super) fn become_leaf(&mut self, now: Now) {
         let is_new = matches!(self.mode(), Mode::New { .. });
         self.update_stored(|stored| {
-            let (shape, version) = (Shape::Leaf, stored.version + 1);
-            *stored = StoredTopology { shape, version, lacks_routes: is_new, ..<_>::default() };
+            let (shape, version, region) = (Shape::Leaf, stored.version + 1, stored.region);
+            *stored =
+                StoredTopology { shape, version, region, lacks_routes: is_new, ..<_>::default() };
         });
         self.registry.know_few_nodes();
         self.take_shape(now);

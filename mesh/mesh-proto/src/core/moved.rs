@@ -2,12 +2,14 @@
 //!
 //! An enrolled node hands them over first. One that could not, or whose key was edited, leaves routes and a backlog
 //! in its former region. The backlog is still delivered, and the routes go once the new region has announced them.
+//! Until then the member drops the second copy of each message.
 
 use std::collections::BTreeSet;
 
 use verge_model::NodeKey;
 
 use super::MeshCore;
+use crate::regions::region_key;
 
 /// The members that were up in another region at the last look, and still have routes in this one.
 #[derive(Debug, Default)]
@@ -24,6 +26,17 @@ impl Moved {
 }
 
 impl MeshCore {
+    /// Stores this node's region. Returns whether it has run in another one before.
+    #[doc(hidden)]
+    pub fn note_own_region(&mut self) -> bool {
+        let region = region_key(&self.own.region);
+        let before = self.leaves.as_ref().and_then(|leaves| leaves.topology.stored.region);
+        if before != Some(region) {
+            self.update_stored(|stored| stored.region = Some(region));
+        }
+        before.is_some_and(|before| before != region)
+    }
+
     /// Only a node of this region tells its routes here.
     pub(super) fn has_moved_away(&self, node: NodeKey) -> bool {
         self.info(node).is_some_and(|info| info.region != self.own.region)

@@ -1,6 +1,7 @@
 //! What a node stores of its place in the topology: one row of the family `meta`.
 
 use serde::{Deserialize, Serialize};
+use verge_model::NodeKey;
 use verge_storage::internal::meta::TOPOLOGY;
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, Op, Store, StoreError, StoreRows as _};
@@ -28,6 +29,8 @@ pub struct StoredTopology {
     pub(crate) lacks_routes: bool,
     /// It has been a leaf, and has not had all users and their rules since.
     pub(crate) lacks_users: bool,
+    /// The [key](crate::regions::region_key) of the region in which it last ran.
+    pub(crate) region: Option<NodeKey>,
 }
 
 impl StoredTopology {
@@ -46,7 +49,8 @@ impl StoredTopology {
         let stored = match row.is_empty() {
             // It says only that the mesh has leaves.
             true => Self { shape: Shape::Leaf, ..Self::default() },
-            false => postcard::from_bytes(&row).map_err(unreadable)?,
+            // The zero stands for a row that ends before its region.
+            false => postcard::from_bytes(&[&row[..], &[0]].concat()).map_err(unreadable)?,
         };
         Ok(if is_unit { stored } else { Self { shape: Shape::Peer, ..stored } })
     }

@@ -188,6 +188,9 @@ impl Hub {
             true => Detours::new(),
             false => self.drop_owed_elsewhere(&mut plan, routes, now),
         };
+        if self.second_copies.is_some() && !again {
+            self.drop_second_copies(&mut plan, now);
+        }
         if let Some(change) = change {
             self.planner.reconcile(&change, &message, now, &mut self.batch, &mut plan);
             plan.stored |= change.is_news();
@@ -251,6 +254,22 @@ impl Hub {
             false
         });
         detours
+    }
+
+    /// A group gets only one of the two.
+    #[cold]
+    fn drop_second_copies(&mut self, plan: &mut Plan, now: Now) {
+        self.second_copies.take_if(|copies| copies.is_over(now.mono));
+        let Self { second_copies: Some(copies), shared, batch, .. } = self else { return };
+        plan.deliveries.retain(|(_, delivery)| {
+            let is_due =
+                delivery.share.is_some() || copies.is_first(delivery.message.id, delivery.session);
+            if !is_due {
+                debts::delete_delivery(delivery, batch);
+                shared.counters.duplicate_suppressed(1);
+            }
+            is_due
+        });
     }
 
     /// Whether it is a Will that has come by another way. What one member of a group leaves to

@@ -1,6 +1,7 @@
 //! Exchanges retained values between a leaf and its servers, [on demand](crate::leaves::fetches).
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use verge_mesh_proto::crdt::retained::Version;
 use verge_model::{NodeKey, Now};
@@ -12,6 +13,7 @@ use crate::leaves::LeafFrame;
 use crate::leaves::fetches::{FETCH_BYTES, ITEM_BYTES};
 use crate::leaves::frame::{Fetch, Fetched, Key, Listed};
 use crate::retained::RetainedValue;
+use crate::shard::api::SessionNo;
 
 /// Most values that are looked at for one filter at a time.
 const PAGE: usize = 512;
@@ -180,7 +182,17 @@ impl Hub {
         }
     }
 
-    /// The same for the filters that have lost their last route.
+    /// This leaf has no room for a version of a value, and must not serve an earlier one. Returns the new
+    /// subscribers that are waiting for it.
+    pub(super) fn note_unkept(&mut self, topic: &str, version: Version) -> BTreeSet<SessionNo> {
+        let Part::Leaf(leaf) = &mut self.part else { return BTreeSet::new() };
+        if self.shared.retained.evict(topic, |kept| kept.version() < version) {
+            self.batch.delete_retained(topic);
+        }
+        leaf.fetches.note_unkept(topic)
+    }
+
+    /// Forgets the copies of the filters that have lost their last route.
     pub(super) fn evict_unrouted(&mut self, now: Now) {
         while let Part::Leaf(leaf) = &mut self.part
             && let Some(filter) = leaf.unrouted.pop()
@@ -205,6 +217,9 @@ impl Hub {
             || self.shared.retained.get(topic.as_str()).is_some_and(|it| it.message.is_none());
         let order = || self.shared.retained.compare(topic.as_str(), (sent_as.stamp, sent_as.node));
         match &mut self.part {
+            Part::Leaf(_) if order() == Ordering::Greater => {
+                self.note_unkept(topic.as_str(), sent_as);
+            }
             Part::Leaf(_) => self.evict_if_needless(topic.as_str()),
             Part::Server(server) if self.core.is_leaf(from) && order() != Ordering::Equal => {
                 server.changed.entry(from).or_default().insert(topic.clone());

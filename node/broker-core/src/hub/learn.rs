@@ -92,10 +92,10 @@ impl Hub {
     /// Gives a value for which a leaf has no room to the subscriptions that it was fetched for. Each server
     /// sends it, because the leaf lacks it, so only the uplink's counts.
     fn pass_unkept(&mut self, found: &Found, now: Now) {
-        let waiting = self.part.waiting_for(found.topic.as_str());
-        let Some(waiting) = waiting.filter(|_| self.core.uplink() == Some(found.from)) else {
+        let waiting = self.note_unkept(found.topic.as_str(), found.value.version());
+        if waiting.is_empty() || self.core.uplink() != Some(found.from) {
             return;
-        };
+        }
         let (message, batch) = (Arc::new(self.publication_of(found, now)), &mut self.batch);
         let mut plan = self.planner.plan_fetched(&message, &found.value, &waiting, now, batch);
         plan.deliveries.retain(|(_, delivery)| {

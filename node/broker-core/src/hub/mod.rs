@@ -30,6 +30,7 @@ mod repair;
 pub(crate) mod reports;
 pub(crate) mod restate;
 mod routes;
+mod second_copies;
 mod strict;
 mod take_back;
 #[cfg(test)]
@@ -113,6 +114,8 @@ pub struct Hub {
     absences: absences::HiddenAbsences,
     /// Only a leaf has it.
     lending: Option<Box<neighbours::Lending>>,
+    /// Only after a change of the region.
+    second_copies: Option<second_copies::SecondCopies>,
     /// Set only by a driver of the released interface.
     pub(crate) file_sink: Option<ChannelSink>,
     /// Shards that have not passed the core's barrier, and this hub if it has not.
@@ -168,13 +171,14 @@ impl Hub {
     /// A hub around a core that has been told of every route of the restored sessions. From now on
     /// the router knows what the core remembers of other nodes: no client is to be served before.
     #[must_use]
-    pub fn new(config: HubConfig, core: MeshCore, shared: Arc<NodeShared>) -> Self {
+    pub fn new(config: HubConfig, mut core: MeshCore, shared: Arc<NodeShared>) -> Self {
         let mut this = Self {
             planner: Planner::of_hub(&shared),
             part: leaves::Part::Peer,
             change: <_>::default(),
             absences: <_>::default(),
             lending: None,
+            second_copies: core.note_own_region().then(<_>::default),
             deliveries: (0..config.shards).map(|_| Vec::new()).collect(),
             promise: config.promise,
             components: Components::new(&shared),

@@ -3,7 +3,10 @@
 //! A leaf keeps its own values, and copies of those that its routes match. It lists each new route at *every*
 //! server, which answers once it has that route: it either has a value by then, or sends it as a message.
 //! When a link to a server begins or ends, the leaf compares all that it has and wants.
+//!
+//! A filter with values for which the leaf has no room is *partial*, and is fetched again for each new subscriber.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -34,8 +37,15 @@ pub(crate) struct Fetches {
     /// The values of all filters up to this ticket are here.
     done: u64,
     /// The filters beyond it.
-    open: BTreeMap<u64, Arc<str>>,
+    open: BTreeMap<u64, Open>,
     servers: BTreeMap<NodeKey, Exchange>,
+}
+
+#[derive(Debug)]
+struct Open {
+    filter: Arc<str>,
+    /// Whether the leaf has most values already, so that it asks for their keys first.
+    is_repeated: bool,
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +54,9 @@ struct Wanted {
     ticket: u64,
     /// The sessions that have subscribed while it is open.
     waiting: BTreeSet<SessionNo>,
+    /// Those of them that have missed values which were not kept, and need another fetch.
+    late: BTreeSet<SessionNo>,
+    is_partial: Cell<bool>,
 }
 
 #[derive(Debug, Default)]
@@ -75,17 +88,23 @@ impl Fetches {
 
     pub(crate) fn add_route(&mut self, route: &str) {
         let FilterParts { filter, shared: false, .. } = FilterParts::of(route) else { return };
-        let wanted = self.wanted.get_or_insert_with(filter, Wanted::default);
-        self.last_ticket += 1;
-        wanted.routes += 1;
+        self.wanted.get_or_insert_with(filter, Wanted::default).routes += 1;
         // Another prefix may admit more values.
+        self.open(filter, false);
+    }
+
+    fn open(&mut self, filter: &str, is_repeated: bool) {
+        let Some(wanted) = self.wanted.get_mut(filter) else { return };
+        self.last_ticket += 1;
+        wanted.is_partial.set(false);
+        wanted.waiting.append(&mut wanted.late);
         let earlier = std::mem::replace(&mut wanted.ticket, self.last_ticket);
         self.end_ticket(earlier);
         let listed = Listed { filter: filter.into(), after: None, wants_values: false };
         self.servers
             .values_mut()
             .for_each(|it| _ = it.list.insert(self.last_ticket, listed.clone()));
-        self.open.insert(self.last_ticket, listed.filter);
+        self.open.insert(self.last_ticket, Open { filter: listed.filter, is_repeated });
     }
 
     /// Returns the filter whose copies may be needless now.
@@ -101,14 +120,32 @@ impl Fetches {
 
     /// A new subscription has been sent the values that are here.
     pub(crate) fn note_subscribed(&mut self, session: SessionNo, filter: &str) {
-        let wanted = self.wanted.get_mut(FilterParts::of(filter).filter);
+        let filter = FilterParts::of(filter).filter;
+        let is_closed = |wanted: &Wanted| wanted.ticket <= self.done;
+        if self.wanted.get(filter).is_some_and(|it| it.is_partial.get() && is_closed(it)) {
+            self.open(filter, true);
+        }
+        let wanted = self.wanted.get_mut(filter);
         if let Some(wanted) = wanted.filter(|wanted| wanted.ticket > self.done) {
             wanted.waiting.insert(session);
+            wanted.late.extend(wanted.is_partial.get().then_some(session));
             // Behind a cut, sessions come and go. The oldest still gets the values, without RETAIN.
-            if wanted.waiting.len() > TOPICS_MAX {
-                wanted.waiting.pop_first();
+            if wanted.waiting.len() > TOPICS_MAX
+                && let Some(oldest) = wanted.waiting.pop_first()
+            {
+                wanted.late.remove(&oldest);
             }
         }
+    }
+
+    /// The leaf has no room for a topic's value. Returns the new subscribers that are given it anyway.
+    pub(crate) fn note_unkept(&mut self, topic: &str) -> BTreeSet<SessionNo> {
+        let mut due = BTreeSet::new();
+        self.wanted.filters_matching(topic, |wanted| {
+            wanted.is_partial.set(true);
+            due.extend(wanted.waiting.difference(&wanted.late));
+        });
+        due
     }
 
     pub(crate) fn wants(&self, topic: &str) -> bool {
@@ -190,13 +227,24 @@ impl Fetches {
                 exchange.done =
                     exchange.list.keys().next().map_or(self.last_ticket, |next| next - 1);
             }
+            let is_first = |ticket| self.open.get(&ticket).is_some_and(|open| !open.is_repeated);
             let request =
-                exchange.ask(retained, |ticket| uplink == Some(*server) && ticket > self.done);
+                exchange.ask(retained, |ticket| uplink == Some(*server) && is_first(ticket));
             requests.extend(request.map(|request| (*server, Fetch { routes, ..request })));
         }
         self.done = self.done.max(self.servers.values().map(|it| it.done).min().unwrap_or(0));
-        for (_, filter) in self.open.extract_if(..=self.done, |_, _| true) {
-            self.wanted.get_mut(&filter).into_iter().for_each(|wanted| wanted.waiting.clear());
+        let last_ticket = self.last_ticket;
+        for (_, Open { filter, .. }) in
+            Vec::from_iter(self.open.extract_if(..=self.done, |_, _| true))
+        {
+            let Some(wanted) = self.wanted.get_mut(&filter) else { continue };
+            wanted.waiting.clear();
+            if !wanted.late.is_empty() {
+                self.open(&filter, true);
+            }
+        }
+        if self.last_ticket > last_ticket {
+            requests.extend(self.poll(retained, uplink, routes));
         }
         requests
     }
@@ -287,6 +335,27 @@ mod tests {
         fetches.note_answer(OTHER, &Fetched { compared: 1, ..Fetched::default() });
         assert!(poll(&mut fetches).is_empty() && fetches.is_done(1));
         assert_eq!(fetches.waiting_for("a/1"), None);
+    }
+
+    #[test]
+    fn a_partial_filter_is_fetched_again_for_those_who_have_missed_a_value() {
+        let mut fetches = Fetches::restore(["a/#"].into_iter());
+        let (listed, [one, two]) = (Fetched { listed: 1, ..<_>::default() }, [1, 2].map(SessionNo));
+        fetches.link_up(ONE);
+        poll(&mut fetches);
+        fetches.note_answer(ONE, &listed);
+        assert!(fetches.note_unkept("a/1").is_empty());
+        for (session, next) in [(one, Some(two)), (two, None)] {
+            if session == one {
+                fetches.note_subscribed(session, "a/#");
+            }
+            assert!(!poll(&mut fetches)[0].list[0].wants_values);
+            assert_eq!(fetches.note_unkept("a/1"), [session].into());
+            next.into_iter().for_each(|next| fetches.note_subscribed(next, "a/#"));
+            assert_eq!(fetches.note_unkept("a/2"), [session].into());
+            fetches.note_answer(ONE, &listed);
+        }
+        assert!(poll(&mut fetches).is_empty() && fetches.waiting_for("a/1").is_none());
     }
 
     #[test]

@@ -42,7 +42,9 @@ pub(super) fn run(shard: &mut Shard, command: Command, now: Now) -> Option<()> {
             (code == ReasonCode::Success).then(|| shard.put_subscriptions(no, now))?;
         }
         Command::RemoveRetained(topic) => {
-            shard.shared.retained.matches(topic.as_str(), now.wall, 1).pop()?;
+            let is_kept = !shard.shared.retained.matches(topic.as_str(), now.wall, 1).is_empty();
+            // A leaf cannot tell whether its servers have one.
+            (is_kept || shard.shared.leaves.is_leaf()).then_some(())?;
             let name = topic.clone();
             shard.publish_own(
                 Origin::Operator,
