@@ -1,6 +1,7 @@
 //! Keeps the retained values that repair finds, and sends them to this node's subscribers.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use verge_mesh_proto::{LinkKind, RouteHead};
@@ -10,8 +11,11 @@ use verge_storage::record::RetainedRecord;
 
 use super::Hub;
 use super::deferred::Found;
+use super::leaves::Part;
+use crate::planner::Plan;
 use crate::record::message_to_record;
 use crate::retained::Learnt;
+use crate::shard::api::SessionNo;
 
 /// Most deferred values that are taken in one turn.
 const TAKEN_AT_ONCE: usize = 256;
@@ -74,7 +78,11 @@ impl Hub {
         self.tell_leaves_of(topic, now);
         if is_change && self.shared.leaves.is_leaf() {
             let waiting = self.part.waiting_for(topic.as_str()).unwrap_or_default();
-            let plan = self.planner.plan_fetched(&message, value, &waiting, now, &mut self.batch);
+            let mut plan =
+                self.planner.plan_fetched(&message, value, &waiting, now, &mut self.batch);
+            if matches!(&self.part, Part::Leaf(leaf) if leaf.fetches.is_repeating(topic.as_str())) {
+                self.keep_only_new(&mut plan, found, &waiting);
+            }
             self.deliver_from_afar(plan.deliveries, false);
         } else if is_change {
             let mut plan = self.planner.plan_learnt(&message, value, now, &mut self.batch);
@@ -98,14 +106,20 @@ impl Hub {
         }
         let (message, batch) = (Arc::new(self.publication_of(found, now)), &mut self.batch);
         let mut plan = self.planner.plan_fetched(&message, &found.value, &waiting, now, batch);
+        self.keep_only_new(&mut plan, found, &waiting);
+        self.deliver_from_afar(plan.deliveries, false);
+    }
+
+    /// The other subscribers have had the value, or get it as a message.
+    fn keep_only_new(&mut self, plan: &mut Plan, found: &Found, new: &BTreeSet<SessionNo>) {
         plan.deliveries.retain(|(_, delivery)| {
-            let is_new = waiting.contains(&delivery.session);
+            let is_new = new.contains(&delivery.session);
             if !is_new {
-                crate::debts::delete_delivery(delivery, batch);
+                crate::debts::delete_delivery(delivery, &mut self.batch);
+                self.planner.forget_early(found.topic.as_str(), &found.value);
             }
             is_new
         });
-        self.deliver_from_afar(plan.deliveries, false);
     }
 
     fn publication_of(&self, found: &Found, now: Now) -> Message {

@@ -165,6 +165,15 @@ impl Fetches {
         waiting
     }
 
+    /// Whether a topic is being fetched again. Its earlier subscribers have had its value.
+    pub(crate) fn is_repeating(&self, topic: &str) -> bool {
+        let mut is_repeating = false;
+        self.wanted.filters_matching(topic, |wanted| {
+            is_repeating |= self.open.get(&wanted.ticket).is_some_and(|open| open.is_repeated);
+        });
+        is_repeating
+    }
+
     pub(crate) fn last_ticket(&self) -> u64 {
         self.last_ticket
     }
@@ -349,7 +358,7 @@ mod tests {
             if session == one {
                 fetches.note_subscribed(session, "a/#");
             }
-            assert!(!poll(&mut fetches)[0].list[0].wants_values);
+            assert!(!poll(&mut fetches)[0].list[0].wants_values && fetches.is_repeating("a/1"));
             assert_eq!(fetches.note_unkept("a/1"), [session].into());
             next.into_iter().for_each(|next| fetches.note_subscribed(next, "a/#"));
             assert_eq!(fetches.note_unkept("a/2"), [session].into());
