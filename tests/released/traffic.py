@@ -72,6 +72,10 @@ class Vehicle(threading.Thread):
             properties.SessionExpiryInterval = 3600
             properties.UserProperty = self.token
             options = {"clean_start": False, "properties": properties}
+        # After an attempt that has failed, Paho would publish again what it has already released.
+        for message in self.paho._out_messages.values():
+            if message.state == mqtt.mqtt_ms_resend_pubrel:
+                message.state = mqtt.mqtt_ms_wait_for_pubcomp
         self.paho.user_data_set(node)
         self.paho.connect("127.0.0.1", node.port, **options)
         if connection := self.paho.socket():
