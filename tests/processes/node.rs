@@ -189,6 +189,11 @@ impl Node {
         let child = self.child.as_ref().expect("a node that runs");
         let kill = format!("kill -{name} {}", child.id());
         output_of(Command::new("/bin/sh").args(["-c", &kill]));
+        if name == "STOP" {
+            // On a busy machine the other threads go on until one has taken the signal.
+            let status = || std::fs::read_to_string(format!("/proc/{}/status", child.id()));
+            until("it has stopped", || status().is_ok_and(|it| it.contains("State:\tT")));
+        }
     }
 
     pub(crate) fn is_running(&mut self) -> bool {

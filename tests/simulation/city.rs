@@ -68,6 +68,7 @@ fn holds_in_a_city(units: usize, sessions: usize) {
     wait(&mut world, "both servers know every session", is_registered);
 
     let (movers, office) = (world.clients.len().min(MOVERS_MAX), world.clients.len());
+    world.oracle.keep_log();
     world.add_client("app-0", ProtocolVersion::V5, &[], SERVERS);
     world.run_until(world.now + 2 * SECOND);
     world.plan(world.now, Act::Crash { node: off, down: 600 * SECOND });
@@ -99,7 +100,7 @@ fn holds_in_a_city(units: usize, sessions: usize) {
     };
     wait(&mut world, "every command has arrived", |world| delivered(world) == 4 * movers);
     invariants::judge(&mut world, FAMILY);
-    assert_eq!(world.oracle.failures, [""; 0]);
+    assert_eq!(world.oracle.failures, [""; 0], "{}", world.oracle.log_of_failures());
 }
 
 #[test]

@@ -380,6 +380,20 @@ impl Oracle {
         self.log.push_back(line);
     }
 
+    /// Keeps every line from now on.
+    pub(crate) fn keep_log(&mut self) {
+        self.tail = Some(usize::MAX);
+    }
+
+    /// The lines about the clients that the failures name, for a run that is too long to repeat.
+    pub(crate) fn log_of_failures(&self) -> String {
+        let words = self.failures.iter().flat_map(|failure| failure.split(' '));
+        let names = Vec::from_iter(words.filter(|word| self.receivers.contains_key(*word)));
+        let is_named = |word: &str| names.contains(&word);
+        let lines = self.log.iter().filter(|line| line.split([' ', '/', '"']).any(is_named));
+        Vec::from_iter(lines.map(String::as_str)).join("\n")
+    }
+
     /// A hash of the whole log.
     pub(crate) fn hash(&self) -> u64 {
         self.hash

@@ -111,7 +111,9 @@ fn security_a_revoked_node_is_out_as_soon_as_the_list_is_read() {
     fs::copy(ca.join("crl.pem"), &crl).expect("a file can be copied");
     for node in [&*a, &*b] {
         let said = node.ctl(["reload"]);
-        assert!(said.contains("2 links closed for it"), "{said}");
+        // The node may have noticed the file first.
+        let closed = node.log().matches("the peer's certificate is no longer trusted").count();
+        assert!(said.contains("2 links closed for it") || closed == 2, "{said}");
     }
     let end = now() + millis(4_000);
     while now() < end {
