@@ -110,6 +110,19 @@ fn a_change_keeps_strict_replicas_the_choice_of_a_group_and_the_order_of_wills()
 }
 
 #[test]
+fn a_takeover_in_the_moment_of_a_change_ends_the_old_connection_and_waits_for_its_will() {
+    for seed in [Topology::ToFull.seed(TAKEOVERS + 208), Topology::ToAndFro.seed(TAKEOVERS + 206)] {
+        holds_unasked(seed..seed + 1);
+    }
+}
+
+#[test]
+fn a_session_that_began_before_its_unit_was_linked_does_not_contest_a_clean_start() {
+    let seed = Topology::ToLeaves.seed(TAKEOVERS + 214);
+    holds_unasked(seed..seed + 1);
+}
+
+#[test]
 fn a_decommissioned_neighbour_that_comes_back_hands_its_segments_over() {
     let seed = Topology::NeighboursAndTwoServers.seed(SENT + 9);
     holds_unasked(seed..seed + 1);

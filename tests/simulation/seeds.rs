@@ -225,6 +225,8 @@ fn busy_lanes_lose_nothing_of_nodes_that_are_slow_lost_or_forgotten() {
     holds_unasked(BUSIER + 2_753..BUSIER + 2_754);
     // Each of two logs was not waited for since the other's node had its copy.
     holds_unasked(BUSIER + 4_180..BUSIER + 4_181);
+    // A session was claimed back from a dead node, and the registry was not asked for a later owner.
+    holds_unasked(BUSIER + 209..BUSIER + 210);
 }
 
 #[test]

@@ -19,10 +19,10 @@ use super::MeshCore;
 use super::topology::LinkRefusal;
 use crate::leaves::choice::Obstacle;
 use crate::leaves::stored::{Shape, StoredTopology};
-use crate::limits::{CHANGE_ANNOUNCED_FOR, CHANGE_BACKLOG_MAX, MEMBERS_HEARD_WITHIN};
+use crate::limits::{BEGUN_FRAME, CHANGE_ANNOUNCED_FOR, CHANGE_BACKLOG_MAX, MEMBERS_HEARD_WITHIN};
 use crate::output::LinkKind;
 use crate::regions::BEYOND;
-use crate::wire::{Mode, Reach, TopologyFrame};
+use crate::wire::{Mode, Reach, SessionName, TopologyFrame};
 
 #[derive(Debug, Default)]
 pub(super) struct Change {
@@ -35,6 +35,8 @@ pub(super) struct Change {
     announced: BTreeMap<NodeKey, Millis>,
     /// The announcement of each unit that waits for an answer.
     drains: BTreeMap<NodeKey, Drain>,
+    /// The sessions that have begun here since this unit's last announcement, while its links could end for it.
+    begun: Vec<SessionName>,
 }
 
 #[derive(Debug)]
@@ -56,6 +58,13 @@ impl Change {
 
     pub(super) fn is_announced(&self, unit: NodeKey, now: Millis) -> bool {
         self.announced.get(&unit).is_some_and(|until| now < *until)
+    }
+
+    pub(super) fn note_begun(&mut self, own: NodeKey, begun: &SessionName, now: Millis) {
+        let is_unsure = self.undrained.is_some() || self.is_announced(own, now);
+        if is_unsure && self.begun.len() < BEGUN_FRAME {
+            self.begun.push(begun.clone());
+        }
     }
 
     pub(super) fn note_drained(&mut self, server: NodeKey, round: u64) {
@@ -142,6 +151,7 @@ impl MeshCore {
             return undrained.is_disjoint(&peers);
         }
         change.round += 1;
+        change.begun.clear();
         let (round, is_done) = (change.round, peers.is_empty());
         change.undrained = Some(peers.clone());
         peers.into_iter().for_each(|to| self.send_topology(to, TopologyFrame::Drain(round)));
@@ -156,6 +166,13 @@ impl MeshCore {
             let round = change.round;
             self.send_topology(peer, TopologyFrame::Drain(round));
         }
+    }
+
+    /// Tells a peer that has linked again of the takeovers that it may have missed.
+    pub(super) fn repeat_takeovers(&mut self, peer: NodeKey, now: Millis) {
+        let change = self.leaves.as_ref().map(|leaves| &leaves.change);
+        let change = change.filter(|change| change.is_announced(self.own.key(), now));
+        self.registry.repeat_begun(peer, change.map_or(&[], |it| &it.begun), &mut self.fx);
     }
 
     /// Whether this new leaf is about to hear from a server which of its groups have members elsewhere.

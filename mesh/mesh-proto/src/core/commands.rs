@@ -130,6 +130,9 @@ impl MeshCore {
     /// [`Output::TakenOver`](crate::Output::TakenOver) says so, as far as its homes remember.
     pub fn session_begun(&mut self, begun: SessionName) {
         self.wills.withdraw(&begun.client, None);
+        self.leaves
+            .iter_mut()
+            .for_each(|it| it.change.note_begun(self.own.key(), &begun, it.now.mono));
         self.registry.session_begun(begun, &mut self.fx);
         self.settle();
     }
@@ -331,7 +334,7 @@ impl MeshCore {
 
     /// The nodes for which this one keeps a Will of the client, or may have until a moment ago.
     pub fn will_owners(&self, client: &ClientKey) -> impl Iterator<Item = NodeKey> {
-        self.wills.owners_of(client).chain(self.registry.leaf_left_by(client))
+        self.wills.owners_of(client).chain(self.registry.node_left_by(client))
     }
 
     /// The client of [`Output::WillAsked`](crate::Output::WillAsked) is here.

@@ -435,15 +435,17 @@ impl MeshCore {
             fx.routing.set(node, Hop::LinkOnly);
             leaves.contacts.note_linked(node);
         } else {
+            let unlinked = Report::new(Reach::Unlinked, 0, now);
             let (via, report) = match (is_leaf, fx.routing.uplink) {
                 (false, _) => (via, best),
-                (true, None) => (None, best.then(Report::new(Reach::Unlinked, 0, now))),
+                // The silence of a node that a server reached begins with the loss of that server.
+                (true, None) if leaves.contacts.was_reached(node) => (None, unlinked),
+                (true, None) => (None, best.then(unlinked)),
                 (true, Some(uplink)) => {
                     // Without any report the next frame will bring one.
                     let any = leaves.contacts.best(node).map(|(_, report)| report);
                     let report = leaves.contacts.report_of(node, uplink).or(any);
-                    let report = report.unwrap_or(Report::new(Reach::Unlinked, 0, now));
-                    (Some(uplink), worse(leaves.link(uplink), report))
+                    (Some(uplink), worse(leaves.link(uplink), report.unwrap_or(unlinked)))
                 }
             };
             let via = via.filter(|_| report.reach != Reach::Unlinked);

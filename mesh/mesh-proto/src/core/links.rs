@@ -293,6 +293,7 @@ impl MeshCore {
                 self.own_routes.peer_up(peer, routes);
             }
             self.ask_source_again(peer);
+            self.repeat_takeovers(peer, now.mono);
             let keepers = |client: &_| super::keepers(&self.registry, client);
             self.wills.peer_up(peer, keepers, &mut self.fx);
             if !told {

@@ -142,6 +142,11 @@ impl Contacts {
         best.map(|(server, report)| (*server, *report))
     }
 
+    /// Whether the last event said that the node answers.
+    pub(crate) fn was_reached(&self, node: NodeKey) -> bool {
+        self.contacts.get(&node).is_some_and(|contact| contact.told == Some(Reach::Linked))
+    }
+
     /// Records how a node is reached. Returns the event if that is news.
     pub(crate) fn tell(
         &mut self,

@@ -13,6 +13,9 @@
 //! Only the first reachable replica sends the notice, so that one connection survives when a client
 //! connects to two nodes at once. This state is in memory only: a new or restarted replica learns
 //! it from the others.
+//!
+//! Neither frame is acknowledged. The replica repeats its last notices on each new link, and a unit whose
+//! links end for a change of topology repeats the sessions that it began around that moment.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,12 +35,21 @@ use crate::wire::{Beginning, Frame, SessionName};
 pub(super) struct Begun {
     recent: FxHashMap<u64, (NodeKey, u64)>,
     older: FxHashMap<u64, (NodeKey, u64)>,
-    /// The leaves that clients have just left, oldest first.
-    left: VecDeque<Beginning>,
+    /// The sessions that clients have just left, oldest first.
+    left: VecDeque<Left>,
     /// Which life of each member was told all this.
     told: BTreeMap<NodeKey, Incarnation>,
     /// The leaves of this server's region, for each of which it remembers more.
     leaves: usize,
+}
+
+/// A session that one at another node has followed.
+#[derive(Debug)]
+struct Left {
+    node: NodeKey,
+    name: SessionName,
+    /// Whether this replica sends the notice.
+    is_told_here: bool,
 }
 
 impl Begun {
@@ -86,20 +98,32 @@ impl Registry {
 
     /// A new session begins at a node.
     pub(crate) fn handle_begun(&mut self, at: NodeKey, begun: SessionName, fx: &mut Effects) {
+        if self.begun.left.iter().any(|left| left.node == at && left.name == begun) {
+            return;
+        }
         let SessionName { client, session } = begun;
         let last = self.begun.note(client.stable_hash(), at, session);
         let Some((node, session)) = last.filter(|(node, _)| *node != at) else { return };
-        if fx.routing.leaves.contains(&node) {
-            let left = &mut self.begun.left;
-            left.push_back(Beginning { hash: client.stable_hash(), node, session });
-            left.drain(..left.len().saturating_sub(BEGUN_FRAME));
-        }
-        if self.speaks(&client, fx) {
-            let ended = SessionName { client, session };
+        let (is_told_here, name) = (self.speaks(&client, fx), SessionName { client, session });
+        if is_told_here {
             match node == self.own {
-                true => fx.push(Output::TakenOver(ended)),
-                false => drop(fx.send(node, Lane::Control, &Frame::TakenOver(ended))),
+                true => fx.push(Output::TakenOver(name.clone())),
+                false => drop(fx.send(node, Lane::Control, &Frame::TakenOver(name.clone()))),
             }
+        }
+        let left = &mut self.begun.left;
+        left.push_back(Left { node, name, is_told_here });
+        left.drain(..left.len().saturating_sub(BEGUN_FRAME));
+    }
+
+    /// Repeats what a peer may have missed with its last link: the notices for it, and which sessions have
+    /// `begun` here.
+    pub(crate) fn repeat_begun(&self, peer: NodeKey, begun: &[SessionName], fx: &mut Effects) {
+        for left in self.begun.left.iter().filter(|left| left.node == peer && left.is_told_here) {
+            fx.send(peer, Lane::Control, &Frame::TakenOver(left.name.clone()));
+        }
+        for name in begun.iter().filter(|name| self.homes_of(&name.client).contains(&peer)) {
+            fx.send(peer, Lane::Control, &Frame::Begun(name.clone()));
         }
     }
 
@@ -111,11 +135,10 @@ impl Registry {
         entry.iter().flat_map(|it| it.open_fragments()).map(|it| it.node).chain(begun).collect()
     }
 
-    /// The leaf of a client's session before the one that has just begun. It may have withdrawn the Will
+    /// The node of a client's session before the one that has just begun. It may have withdrawn the Will
     /// here, and still have to send it.
-    pub(crate) fn leaf_left_by(&self, client: &ClientKey) -> Option<NodeKey> {
-        let hash = client.stable_hash();
-        self.begun.left.iter().rfind(|left| left.hash == hash).map(|left| left.node)
+    pub(crate) fn node_left_by(&self, client: &ClientKey) -> Option<NodeKey> {
+        self.begun.left.iter().rfind(|left| left.name.client == *client).map(|left| left.node)
     }
 
     /// Tells a peer in this life of it, once, what it should remember as a home.
@@ -230,6 +253,22 @@ mod tests {
         assert_eq!(said(&mut fx), all);
         registry.handle_begun(OTHERS[0], name(&client, 9), &mut fx);
         assert_eq!(said(&mut fx), [(OWN, Frame::TakenOver(name(&client, 1)))]);
+    }
+
+    #[test]
+    fn a_new_link_repeats_notices_and_a_repeated_beginning_ends_no_later_session() {
+        let (mut registry, mut fx) = registry();
+        let client = client_of(&registry, 0);
+        registry.handle_begun(OTHERS[0], name(&client, 7), &mut fx);
+        registry.handle_begun(OTHERS[1], name(&client, 3), &mut fx);
+        let notice = said(&mut fx);
+        registry.handle_begun(OTHERS[0], name(&client, 7), &mut fx);
+        registry.handle_begun(OTHERS[1], name(&client, 3), &mut fx);
+        assert_eq!(said(&mut fx), []);
+        registry.repeat_begun(OTHERS[0], &[], &mut fx);
+        assert_eq!(said(&mut fx), notice);
+        registry.repeat_begun(OTHERS[1], &[name(&client, 1)], &mut fx);
+        assert_eq!(said(&mut fx), [(OTHERS[1], Frame::Begun(name(&client, 1)))]);
     }
 
     #[test]

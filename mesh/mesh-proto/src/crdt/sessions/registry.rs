@@ -383,12 +383,13 @@ impl Registry {
         fx: &mut Effects,
     ) {
         let Merged { before, winner, clean, ref replaced, ref discarded } = *merged;
-        // The winner says so too, but perhaps through a slower server. Without it a leaf may contest the claim.
+        // The winner says so too, but perhaps on a slower path. Without it the loser may contest the claim.
         for &fragment in discarded.iter().filter(|log| log.node != winner.node) {
-            if fx.routing.leaves.contains(&fragment.node) {
-                let (client, body) = (client.clone(), Body::Refused(Refusal::Unknown));
-                let frame = HandoverFrame { client, fragment, claim: winner, body };
-                fx.send(fragment.node, Lane::Control, &Frame::Handover(frame.encode()));
+            let (client, body) = (client.clone(), Body::Refused(Refusal::Unknown));
+            let bytes = HandoverFrame { client, fragment, claim: winner, body }.encode();
+            match fragment.node == self.own {
+                true => fx.push(Output::Handover { from: winner.node, bytes }),
+                false => _ = fx.send(fragment.node, Lane::Control, &Frame::Handover(bytes)),
             }
         }
         let lost = before.filter(|before| winner > *before && !replaced.contains(&before.node));

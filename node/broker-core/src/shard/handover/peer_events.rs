@@ -9,6 +9,7 @@ use std::ops::Bound;
 use verge_mesh_proto::wire::Beginning;
 use verge_model::{NodeKey, Now};
 
+use super::publish_barrier;
 use crate::mail::{ShardAction, ToHub};
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
@@ -62,6 +63,11 @@ impl Shard {
         let to_remind = self.logs_waiting_for(peer).into();
         self.begin_walk(peer, News::Linked { asked: 0 }, to_remind, now);
         self.ask_all_again(now);
+        // A question or its answer may have ended with the last link.
+        for (no, hops) in self.barriers.waiting_for(peer) {
+            let client = self.sessions.get(&no).map(|session| session.client.clone());
+            self.turn.outputs.extend(client.map(|it| publish_barrier::ask(peer, it, hops)));
+        }
         if self.shared.leaves.is_leaf() && self.shared.peers().contains(&peer) {
             tell_beginnings(self, peer);
         }

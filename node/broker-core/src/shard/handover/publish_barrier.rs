@@ -69,6 +69,13 @@ impl PublishBarriers {
         self.0.contains_key(&no)
     }
 
+    /// The sessions that wait for a node, and the hop that each has asked it about.
+    pub(super) fn waiting_for(&self, node: NodeKey) -> Vec<(SessionNo, u8)> {
+        let all =
+            self.0.iter().flat_map(|(no, trail)| trail.awaited.iter().map(move |it| (no, it)));
+        all.filter(|(_, (asked, _))| *asked == node).map(|(no, (_, hops))| (*no, *hops)).collect()
+    }
+
     /// A session has lost its connection.
     pub(in crate::shard) fn disconnected(&mut self, no: SessionNo) {
         if let Some(trail) = self.0.get_mut(&no) {
@@ -105,8 +112,7 @@ impl Shard {
     pub(in crate::shard) fn await_will(&mut self, no: SessionNo, client: ClientKey, now: Now) {
         let to = self.config.node;
         self.open_trail(no, now).wait_for(to, WILL_HOPS.start);
-        let frame = Box::new(TrailFrame { client, hops: WILL_HOPS.start, word: TrailWord::Ask });
-        self.turn.outputs.push_back(Output::Hub(HubMail::Trail { to, frame }));
+        self.turn.outputs.push_back(ask(to, client, WILL_HOPS.start));
     }
 
     pub(in crate::shard) fn handle_trail(&mut self, from: NodeKey, frame: TrailFrame, now: Now) {
@@ -128,10 +134,8 @@ impl Shard {
                 let in_reach =
                     |node: &NodeKey| *node == self.config.node || self.peers.contains(node);
                 for to in carriers.into_iter().filter(|node| goes_on && in_reach(node)) {
-                    let (client, hops) = (client.clone(), hops + 1);
-                    if trail.wait_for(to, hops) {
-                        let frame = Box::new(TrailFrame { client, hops, word: TrailWord::Ask });
-                        self.turn.outputs.push_back(Output::Hub(HubMail::Trail { to, frame }));
+                    if trail.wait_for(to, hops + 1) {
+                        self.turn.outputs.push_back(ask(to, client.clone(), hops + 1));
                     }
                 }
                 self.watch_trail(no, now);
@@ -289,6 +293,12 @@ impl Trail {
         }
         is_new
     }
+}
+
+/// Asks a node to say when the client's trail has passed it.
+pub(super) fn ask(to: NodeKey, client: ClientKey, hops: u8) -> Output {
+    let frame = Box::new(TrailFrame { client, hops, word: TrailWord::Ask });
+    Output::Hub(HubMail::Trail { to, frame })
 }
 
 /// A PUBLISH as it is set aside, unless that takes more than `room` bytes.

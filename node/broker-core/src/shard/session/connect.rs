@@ -393,7 +393,9 @@ impl Shard {
             // It went elsewhere, and now its client is here: it is claimed back.
             session.moving.claim_back(winner);
             session.pending = Some(Box::new(PendingConnect { deadline, ..pending }));
-            return self.claim_again(no, winner, now);
+            self.claim_again(no, winner, now);
+            // A third node may have served it since, under the epoch that this one has just chosen.
+            return self.verify_resume(no, now);
         }
         self.verify_resume(no, now);
         if let Some(named) = pending.token {
