@@ -9,6 +9,7 @@ use crate::plan::Site;
 use crate::power::Power;
 use crate::seeds::number;
 use crate::topology::Topology;
+use crate::world::node::Node;
 use crate::world::{Act, MS, SECOND, World};
 
 const SERVERS: usize = 2;
@@ -43,6 +44,10 @@ fn park_vehicles(world: &mut World, units: std::ops::Range<usize>, wave: usize) 
     world.run_until(world.now + 100 * MS);
 }
 
+fn delivered(world: &World) -> usize {
+    world.oracle.receivers.values().map(|receiver| receiver.deliveries.len()).sum()
+}
+
 fn frames_at(world: &World, node: usize) -> u64 {
     world.nodes[node].process.as_ref().expect("it runs").hub.core().counters().frames
 }
@@ -66,6 +71,8 @@ fn holds_in_a_city(units: usize, sessions: usize) {
     let is_registered =
         |world: &World| (0..SERVERS).all(|it| entries(world, it) >= sessions as u64);
     wait(&mut world, "both servers know every session", is_registered);
+    let is_stored = |node: &Node| node.process.as_ref().is_some_and(|it| it.writer.is_empty());
+    wait(&mut world, "they have stored all", |world| world.nodes[..SERVERS].iter().all(is_stored));
 
     let (movers, office) = (world.clients.len().min(MOVERS_MAX), world.clients.len());
     world.oracle.keep_log();
@@ -83,6 +90,7 @@ fn holds_in_a_city(units: usize, sessions: usize) {
         }
     }
     world.run_until(world.now + 30 * SECOND);
+    assert_eq!(delivered(&world), 3 * movers);
     // Only clock readings and comparisons come unasked, and no more often than once a minute from a server.
     let unasked = SERVERS as u64 * (1 + (world.now - began) / (60 * SECOND));
     assert!(frames_at(&world, bystander) - frames <= unasked, "a bystander was told something");
@@ -95,9 +103,6 @@ fn holds_in_a_city(units: usize, sessions: usize) {
         let topic = format!("cmd/{}", world.clients[client].name);
         world.plan(world.now, Act::Publish { client: office, topic, qos: QoS::ExactlyOnce });
     }
-    let delivered = |world: &World| -> usize {
-        world.oracle.receivers.values().map(|receiver| receiver.deliveries.len()).sum()
-    };
     wait(&mut world, "every command has arrived", |world| delivered(world) == 4 * movers);
     invariants::judge(&mut world, FAMILY);
     assert_eq!(world.oracle.failures, [""; 0], "{}", world.oracle.log_of_failures());

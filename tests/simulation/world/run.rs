@@ -19,6 +19,9 @@ use crate::power::Power;
 /// Rows of a forward log read at once.
 const FORWARD_ROWS: usize = 64;
 
+/// So many waiting batches are committed as one group. In small groups a city's server would fall minutes behind.
+const WHOLE_GROUP_FROM: usize = 1_024;
+
 /// How long the driver takes to find a peer silent.
 const SILENCE: std::time::Duration = std::time::Duration::from_millis(240);
 
@@ -350,7 +353,8 @@ impl World {
         let written_back = self.nodes[node].power == Power::Steady || self.rng.random_bool(0.02);
         let Some(process) = &mut self.nodes[node].process else { return };
         process.writing = false;
-        let count = process.writer.len().min(share);
+        let waiting = process.writer.len();
+        let count = if waiting >= WHOLE_GROUP_FROM { waiting } else { waiting.min(share) };
         let group: Vec<_> = process.writer.drain(..count).collect();
         let batches: Vec<_> = group.iter().map(|(_, _, batch, _)| batch.clone()).collect();
         let sync = written_back || group.iter().any(|(.., promise)| *promise == Promise::Synced);
