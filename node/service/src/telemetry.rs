@@ -18,6 +18,10 @@ use self::repeats::Repeats;
 /// Overrides the level of the configuration.
 pub const LOG_VARIABLE: &str = "VERGE_LOG";
 
+/// Warns of each QUIC address token that is older than the first it saw, as hundreds are after a restart. Such a
+/// peer only proves its address again.
+const TOKEN_LOG: &str = "quinn_proto::bloom_token_log";
+
 /// Replaces the filter of the process's log.
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
@@ -80,7 +84,9 @@ fn filter(level: &str) -> Result<Targets, String> {
     }
     let targets: Targets = level.parse().map_err(|error| format!("{error}"))?;
     let rest = targets.default_level().unwrap_or(LevelFilter::INFO);
-    Ok(aliases::with_aliases(&targets).with_default(rest))
+    let targets = aliases::with_aliases(&targets).with_default(rest);
+    let is_wanted = targets.would_enable(TOKEN_LOG, &tracing::Level::DEBUG);
+    Ok(if is_wanted { targets } else { targets.with_target(TOKEN_LOG, LevelFilter::OFF) })
 }
 
 #[cfg(test)]
@@ -106,6 +112,8 @@ mod tests {
             ("verge_mesh=trace", "verge::app", Level::DEBUG, false),
             ("warn,verge=debug", "verge::app", Level::DEBUG, true),
             ("warn,verge=debug", "quinn", Level::INFO, false),
+            ("info", TOKEN_LOG, Level::WARN, false),
+            ("info,quinn_proto=debug", TOKEN_LOG, Level::WARN, true),
         ] {
             assert_eq!(
                 filter(text).unwrap().would_enable(module, &level),
