@@ -289,6 +289,8 @@ fn queues_that_wait_in_the_store_move_whole_while_faults_overlap() {
     holds_unasked(seeds(SPILLS, SEEDS_OF_WHIMS / 2));
     // Session Present 0 lacked its mark, although an owner had not answered.
     holds_unasked(SPILLS + 95..SPILLS + 96);
+    // The newest retained value followed an older one on a dead connection, and was then dropped as a repeat.
+    holds_unasked(SPILLS + 211..SPILLS + 212);
 }
 
 #[test]

@@ -121,17 +121,35 @@ impl Session {
         if !is_older && (!values.is_disordered || values.sent.len() >= TOPICS_MAX) {
             return values.remove(self.no, topic.as_str(), batch);
         }
-        values.sent.insert(topic.clone(), Sent { stamp, qos: entry.qos, is_behind: false });
-        let due = now.mono + if is_older { SOON } else { PERIOD };
-        values.due = Some(values.due.map_or(due, |it| it.min(due)));
-        if self.stored.header {
-            let value = [&stamp.0.to_be_bytes()[..], &[entry.qos.bits()]].concat().into();
-            batch.push(Op::Put {
-                family: Family::Meta,
-                key: key_of(self.no, topic.as_str()),
-                value,
-            });
+        let (topic, sent) = (topic.clone(), Sent { stamp, qos: entry.qos, is_behind: false });
+        self.put_last_value(topic, sent, now.mono + if is_older { SOON } else { PERIOD }, batch);
+    }
+
+    /// An earlier owner has sent a publication in vain that the client had from another, and so gets no more.
+    /// Out of order, that owner may have sent it an older value in between.
+    pub(super) fn note_sent_in_vain(&mut self, entry: &TransferEntry, now: Now, batch: &mut Batch) {
+        let is_in_doubt = entry.message.retain
+            && entry.share.is_none()
+            && self.moving.last_values.is_disordered
+            && !self.outbound.contains(entry.name());
+        if is_in_doubt
+            && let Ok(topic) = TopicName::parse(&entry.message.topic)
+            && let Some(qos) = QoS::from_bits(entry.qos)
+        {
+            let oldest = Sent { stamp: Hlc(0), qos, is_behind: false };
+            self.put_last_value(topic, oldest, now.mono + SOON, batch);
         }
+    }
+
+    fn put_last_value(&mut self, topic: TopicName, sent: Sent, due: Millis, batch: &mut Batch) {
+        if self.stored.header {
+            let value = [&sent.stamp.0.to_be_bytes()[..], &[sent.qos.bits()]].concat().into();
+            let key = key_of(self.no, topic.as_str());
+            batch.push(Op::Put { family: Family::Meta, key, value });
+        }
+        let values = &mut self.moving.change().last_values;
+        values.sent.insert(topic, sent);
+        values.due = Some(values.due.map_or(due, |it| it.min(due)));
     }
 
     /// While order holds, the next owner sends these after all that was sent here.

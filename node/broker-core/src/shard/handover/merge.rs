@@ -67,6 +67,9 @@ impl Shard {
         }
         if again && !Mutation::NoDedupe.is_on() {
             self.shared.counters.duplicate_suppressed(1);
+            if matches!(inflight, Some((_, InflightState::Published))) {
+                session.note_sent_in_vain(&transfer, now, &mut self.turn.batch);
+            }
             if session.is_durable()
                 && let Some((entry, sent)) = session.outbound.note_stored(name, Stored::Whole)
             {
