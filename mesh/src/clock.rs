@@ -1,4 +1,4 @@
-//! This crate's only access to the wall clock, used for certificate validity.
+//! This crate's only access to the wall clock, used for certificate validity and to align congestion checks.
 
 use time::OffsetDateTime;
 
