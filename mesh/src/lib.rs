@@ -24,6 +24,7 @@ mod event;
 mod frame;
 mod handshake_checks;
 mod identity;
+mod key_exchange;
 mod lanes;
 mod links;
 mod meter;
@@ -46,6 +47,8 @@ pub use config::{
 };
 pub use event::{BindError, DatagramError, LinkEvent, SendError};
 pub use identity::{IdentityError, IdentityFiles, MeshIdentity};
+#[doc(hidden)]
+pub use key_exchange::server_config_with;
 pub use links::{IdentitySource, LaneInfo, LinkEvents, LinkInfo, Links};
 pub use meter::Traffic;
 pub use peer::PeerCertError;

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::kx_group;
 use rustls::server::NoServerSessionStorage;
 use rustls::version::TLS13;
 use verge_mesh_proto::WIRE_VERSION;
 
 use crate::LinkKind;
 use crate::identity::MeshIdentity;
+use crate::key_exchange::{dialling_provider, server_config_with};
 use crate::verifier::PeerVerifier;
 
 /// ALPN of the fast link, by version from 1 on. The highest that both sides know is taken; nodes
@@ -25,7 +27,9 @@ pub const ALPN_BULK: [&[u8]; WIRE_VERSION as usize] = [b"verge-mesh/1+bulk", b"v
     reason = "ring has no post-quantum key exchange, but is small and cross-compiles"
 )]
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    // rustls puts P-384 first, which is the slowest by far.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    Arc::new(CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() })
 }
 
 /// The ALPNs that ask for a kind of link, the highest version first.
@@ -57,10 +61,12 @@ pub(crate) fn server_config(
 ) -> Result<rustls::ServerConfig, rustls::Error> {
     let mut verifier = PeerVerifier::of(identity)?;
     Arc::make_mut(&mut verifier).enrols = enrols;
-    let mut config = rustls::ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(identity.chain.clone(), identity.key.clone_key())?;
+    let mut config = server_config_with(|provider| {
+        rustls::ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&TLS13])?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(identity.chain.clone(), identity.key.clone_key())
+    })?;
     config.alpn_protocols = alpns_of(LinkKind::Fast, version_max)
         .chain(alpns_of(LinkKind::Bulk, version_max))
         .chain(enrols.then(|| crate::enrol::ALPN.to_vec()))
@@ -77,7 +83,7 @@ pub(crate) fn client_config(
     version_max: u16,
 ) -> Result<rustls::ClientConfig, rustls::Error> {
     let verifier = PeerVerifier::of(identity)?;
-    let mut config = rustls::ClientConfig::builder_with_provider(provider())
+    let mut config = rustls::ClientConfig::builder_with_provider(dialling_provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(verifier)

@@ -84,3 +84,24 @@ fn listeners_on_ipv6_take_clients_of_both_versions_where_they_say_all() {
         client.disconnect();
     }
 }
+
+#[test]
+fn a_client_gets_the_key_exchange_that_it_lists_first_without_a_second_hello() {
+    let site = Site::new();
+    let own = Certificates::of(&site, &["127.0.0.1"]);
+    let (tls, mqtt) = (ports::free(), ports::free());
+    let config = format!(
+        "listeners = [\"tcp://{mqtt}\", \"tls://{tls}\"]\n[tls]\ncert = \"{}\"\nkey = \"{}\"\n",
+        own.cert, own.key
+    );
+    let _node = site.configured("node", mqtt, &config).started();
+    for (groups, chosen) in
+        [("X25519:P-256:P-384", "X25519"), ("P-256:P-384", "prime256v1"), ("P-384", "secp384r1")]
+    {
+        let mut openssl = installed("openssl");
+        openssl.args(["s_client", "-msg", "-connect", &tls.to_string(), "-groups", groups]);
+        let said = String::from_utf8_lossy(&run(&mut openssl).stdout).into_owned();
+        assert_eq!(said.matches("ClientHello").count(), 1, "{said}");
+        assert!(said.lines().any(|it| it.contains("Temp Key") && it.contains(chosen)), "{said}");
+    }
+}

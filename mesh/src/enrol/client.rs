@@ -16,6 +16,7 @@ use verge_model::NodeId;
 
 use super::server::ANSWER_TIMEOUT;
 use super::{ALPN, OwnKey, challenge, fingerprint, receive, send};
+use crate::key_exchange::dialling_provider;
 use crate::pki::MESH_NAME;
 use crate::signing::{chain_of, valid_from};
 use crate::{MeshIdentity, close, peer, provider};
@@ -62,7 +63,7 @@ impl Session {
     /// # Errors
     /// No issuer answers there.
     pub async fn open(addr: SocketAddr) -> Result<Self, SessionError> {
-        let mut tls = rustls::ClientConfig::builder_with_provider(provider())
+        let mut tls = rustls::ClientConfig::builder_with_provider(dialling_provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Deferred))

@@ -117,12 +117,13 @@ impl Live {
         self: &Arc<Self>,
         verifier: Arc<dyn ClientCertVerifier>,
     ) -> Result<ServerConfig, TlsError> {
-        let config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
-            .with_safe_default_protocol_versions()
-            .map_err(TlsError::Crypto)?
-            .with_client_cert_verifier(verifier)
-            .with_cert_resolver(Arc::clone(self) as Arc<dyn ResolvesServerCert>);
-        Ok(config)
+        verge_mesh::server_config_with(|provider| {
+            Ok(ServerConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()
+                .map_err(TlsError::Crypto)?
+                .with_client_cert_verifier(verifier)
+                .with_cert_resolver(Arc::clone(self) as Arc<dyn ResolvesServerCert>))
+        })
     }
 
     /// The configuration of listeners on TCP: sessions are resumed by tickets, so that the node

@@ -405,11 +405,12 @@ fn tls_config(access: &AdminAccess) -> Result<Option<Arc<rustls::ServerConfig>>,
         passphrase: Passphrase { name: "admin.key to a key without a passphrase", path: None },
     };
     let pair = KeyPair::load(&files).map_err(|error| error.to_string())?;
-    let provider = verge_mesh::provider();
-    let builder =
-        rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| format!("admin.cert: {error}"))?.with_no_client_auth();
-    Ok(Some(Arc::new(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair.certified))))))
+    let config = verge_mesh::server_config_with(|provider| {
+        let builder = rustls::ServerConfig::builder_with_provider(provider);
+        let builder = builder.with_safe_default_protocol_versions()?.with_no_client_auth();
+        Ok(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(pair.certified))))
+    });
+    Ok(Some(Arc::new(config.map_err(|error: rustls::Error| format!("admin.cert: {error}"))?)))
 }
 
 /// Whether a path is one of the dashboard's files. They hold no data, and need no credentials.
