@@ -44,6 +44,32 @@ fn the_traffic_of_a_month_is_shown_at_the_desk_and_outlasts_a_restart() {
 }
 
 #[test]
+fn reports_are_acknowledged_on_the_link_that_brought_them() {
+    let site = Site::new();
+    let [desk, unit] = desk_and_unit(&site);
+    let (mut app, mut vehicle) = (Client::v5("app"), Client::v5("vehicle"));
+    app.connect(desk.mqtt);
+    app.subscribe("report", QoS::AtLeastOnce);
+    routed(&unit, "report", &desk);
+    vehicle.connect(unit.mqtt);
+    let answers_on_bulk = || {
+        let server = unit.list("members").into_iter().find(|it| it["node_id"] == "desk").unwrap();
+        let bulk = server["links"].as_array().unwrap().iter().find(|it| it["kind"] == "bulk");
+        bulk.and_then(|it| it["lanes"][0]["received_frames"].as_u64()).unwrap_or(0)
+    };
+    let before = answers_on_bulk();
+    for _ in 0..3 {
+        vehicle.publish("report", "x", QoS::AtLeastOnce);
+        vehicle.settle();
+        app.next();
+        until("the desk has custody", || {
+            unit.metric("verge_custody_held", "forward_log_messages") == 0
+        });
+    }
+    until("each was acknowledged there", || answers_on_bulk() >= before + 3);
+}
+
+#[test]
 fn a_unit_without_a_grant_pauses_between_its_dials_and_links_when_it_has_one() {
     let site = Site::new();
     let [desk, unit] = desk_and_unit(&site);

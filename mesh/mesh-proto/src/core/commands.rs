@@ -13,7 +13,7 @@ use crate::limits::FRAME_BYTES_MAX;
 use crate::membership::MemberSnapshot;
 use crate::output::{Lane, LinkKind};
 use crate::wire::{
-    Frame, KeptWill, Reach, RouteHead, Service, SessionName, TrailFrame, WillsFrame,
+    ForwardAck, Frame, KeptWill, Reach, RouteHead, Service, SessionName, TrailFrame, WillsFrame,
 };
 
 /// A peer as the admin API shows it.
@@ -422,6 +422,15 @@ impl MeshCore {
     #[must_use]
     pub fn is_linked(&self, node: NodeKey, kind: LinkKind) -> bool {
         self.fx.established(node, kind)
+    }
+
+    /// Whether a frame may take the bulk link instead of the fast one: it acknowledges messages that came there.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_answer_on_bulk(&self, peer: NodeKey, frame: &[u8]) -> bool {
+        ForwardAck::of_frame(frame).is_some_and(|ack| ack.class.may_wait())
+            && self.fx.established(peer, LinkKind::Bulk)
+            && !self.fx.is_relayed(peer, LinkKind::Bulk)
     }
 
     /// What this node keeps for others, linked or not, which have not taken custody of it.

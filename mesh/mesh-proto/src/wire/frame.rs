@@ -204,6 +204,13 @@ pub struct ForwardAck {
     pub last: u64,
 }
 
+impl ForwardAck {
+    /// The acknowledgement that a frame is, if it is one.
+    pub(crate) fn of_frame(frame: &[u8]) -> Option<Self> {
+        decode(FORWARD_ACK, frame.strip_prefix(&[FORWARD_ACK])?).ok()
+    }
+}
+
 /// Whatever the sender planned before it had routes up to these heads, durably, is in the
 /// receiver's custody, as far as it is the receiver's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -58,6 +58,14 @@ impl Driver {
             let peer = self.name_of(peer);
             return tracing::warn!(peer, "clients connect faster than a link reports them");
         }
+        // There it shares a packet with QUIC's acknowledgement of those messages, or with data.
+        let shared = verge_mesh::Lane::Telemetry;
+        if self.hub.core().may_answer_on_bulk(peer, &frame)
+            && links.queued_bytes(peer, shared) == 0
+            && links.send(peer, shared, frame.clone()).is_ok()
+        {
+            return;
+        }
         self.check_sent(peer, Some(links.send(peer, lane, frame)));
     }
 

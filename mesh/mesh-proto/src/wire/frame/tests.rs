@@ -108,6 +108,13 @@ fn unknown_kinds_are_skipped_and_later_fields_ignored() {
 }
 
 #[test]
+fn an_acknowledgement_of_custody_is_told_from_other_frames() {
+    let ack = ForwardAck { class: Class::Bulk, log_id: 7, last: 1 };
+    assert_eq!(ForwardAck::of_frame(&Frame::ForwardAck(ack).encode()), Some(ack));
+    assert_eq!(ForwardAck::of_frame(&Frame::Leaving.encode()), None);
+}
+
+#[test]
 fn routes_are_understood_with_and_without_their_times() {
     let changes = vec![RouteChange::Add("a".into())];
     let bare = RouteOps { incarnation: 2, first: 8, changes, since: Vec::new() };
