@@ -4,6 +4,7 @@
 //! faults; [`traffic`] is what goes on there, and the check that nothing is lost.
 
 mod absent;
+mod backlog;
 mod borders;
 mod certificates;
 pub(crate) mod country;

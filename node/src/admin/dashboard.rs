@@ -30,6 +30,7 @@ pub struct Dashboard {
     policy: String,
     pub(super) overview: Cache,
     pub(super) fleet: super::fleet::LastAnswers,
+    pub(super) backlogs: super::fleet::Trends,
     pub(super) history: super::history::Recorded,
 }
 
@@ -57,6 +58,7 @@ impl Dashboard {
             policy,
             overview: Cache::default(),
             fleet: <_>::default(),
+            backlogs: <_>::default(),
             history: <_>::default(),
         }
     }

@@ -99,6 +99,7 @@ pub(crate) async fn record(admin: Weak<Admin>) {
         }))
         .await;
         let Some(admin) = admin.upgrade() else { return };
+        admin.sample_link_backlogs().await;
         gauges = admin
             .counts()
             .await

@@ -104,6 +104,9 @@ pub struct Status {
     pub clients: u64,
     /// Messages and rows that wait for clients, nodes, the cloud tier and destinations.
     pub backlog: u64,
+    /// The ten links with the most messages waiting, if those are at least 100. Earlier releases list none.
+    #[serde(default)]
+    pub link_backlogs: Vec<LinkBacklog>,
     /// The mesh's IP packets in both directions in this calendar month (UTC). Earlier releases do not count them.
     #[serde(default)]
     pub backhaul_month_bytes: Option<u64>,
@@ -112,6 +115,29 @@ pub struct Status {
     pub topology: Option<TopologyStatus>,
     /// What is wrong.
     pub alarms: Vec<Alarm>,
+}
+
+/// The messages that wait for one link.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct LinkBacklog {
+    /// A node's name, or `the cloud tier`.
+    pub to: String,
+    /// How many they are.
+    pub messages: u64,
+    /// When none will be left, at the rate of the last 3 to 23 s. `null` unless the backlog shrinks.
+    pub through_in_secs: Option<u64>,
+    /// Whether it has grown for a minute although the link is up.
+    pub growing: bool,
+}
+
+impl LinkBacklog {
+    /// From its parts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(to: String, messages: u64, through_in_secs: Option<u64>, growing: bool) -> Self {
+        Self { to, messages, through_in_secs, growing }
+    }
 }
 
 /// The topology as one node sees it.
@@ -205,6 +231,7 @@ impl Fleet {
             disk_size_bytes: size,
             clients: 0,
             backlog: 0,
+            link_backlogs: Vec::new(),
             backhaul_month_bytes: self.backhaul.lock().count(),
             topology: None,
             alarms,

@@ -2,6 +2,7 @@
 
 mod config;
 mod enrolment;
+mod link_backlogs;
 mod status;
 
 use std::pin::Pin;
@@ -22,6 +23,7 @@ use verge_service::admin::remote::{BODY_BYTES_MAX, Remote};
 use verge_service::fleet::{Backlog, Cause, Fleet, Host};
 use verge_storage::LogKey;
 
+pub(super) use self::link_backlogs::Trends;
 pub(super) use self::status::LastAnswers;
 use super::drain::Wanted;
 use super::{Admin, Api};

@@ -102,6 +102,7 @@ impl Admin {
                 format!("{backlog} messages and rows wait for other nodes and destinations"),
             ));
         }
+        raised.extend(self.dashboard.backlogs.alarms());
         let region = &self.node.region;
         let is_abroad = |it: &MemberView| it.serves_clients() && it.region.as_ref() != Some(region);
         let is_leaf = self.shared.is_leaf();
@@ -123,7 +124,10 @@ impl Admin {
         let (counts, mut own) = (self.counts().await?, self.resources(self.fleet()?));
         (own.clients, own.backlog) = (counts.connected, own.backlog + counts.held);
         let topology = self.mailboxes.hub.inspect(|hub| leaves::describe(hub.core()));
-        own.topology = timeout(TOPOLOGY_WITHIN, topology).await.ok().and_then(Result::ok).flatten();
+        let (topology, backlogs) =
+            tokio::join!(timeout(TOPOLOGY_WITHIN, topology), self.link_backlogs());
+        (own.topology, own.link_backlogs) =
+            (topology.ok().and_then(Result::ok).flatten(), backlogs);
         Ok(own)
     }
 

@@ -87,7 +87,7 @@ pub(super) fn run(args: &CtlArgs, command: &FleetCommand, page: &str) -> Result<
                 "ALARMS",
             ];
             let (answer, text) = list("fleet", &titles, status)?;
-            let text = text + &topology_notes(&answer);
+            let text = text + &topology_notes(&answer) + &backlog_notes(&answer);
             (answer, text)
         }
         FleetCommand::Alarms => list("alarms", &["NODE", "ALARM", "MESSAGE"], |it| {
@@ -158,6 +158,24 @@ fn topology_notes(answer: &Value) -> String {
             .then(|| format!("topology is {}{reason}\n", whole(&it["name"])))
     });
     std::collections::BTreeSet::from_iter(notes).into_iter().collect()
+}
+
+/// Says which links have a backlog, and when it will be through.
+fn backlog_notes(answer: &Value) -> String {
+    let of_node = |node: &Value| {
+        let note = |it: &Value| {
+            let outlook = match it["through_in_secs"].as_u64() {
+                Some(secs @ ..120) => format!("through in about {secs} s"),
+                Some(secs) => format!("through in about {} min", secs / 60),
+                None if it["growing"] == true => "growing".to_owned(),
+                None => "no estimate yet".to_owned(),
+            };
+            let [from, to, messages] = [&node["node_id"], &it["to"], &it["messages"]].map(whole);
+            format!("{from} has {messages} messages for {to}: {outlook}\n")
+        };
+        items(&node["status"]["link_backlogs"]).iter().map(note).collect::<String>()
+    };
+    items(&answer["items"]).iter().map(of_node).collect()
 }
 
 /// A page of a list below `/api/v1/`, as a table whose cells are not cut.
