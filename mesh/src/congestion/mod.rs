@@ -54,6 +54,9 @@ const WINDOW_MIN: u64 = 2;
 /// Bytes under way at most: what flow control lets through.
 const WINDOW_MAX: u64 = 64 << 20;
 
+/// By how much a window grows in a round at most, once it has met its limit. The effect shows a round later.
+const GROWTH_MAX: f64 = 1.5;
+
 /// Acknowledgements of which the quickest says how long a round trip is. Others may have been held back.
 const SAMPLES_MIN: u32 = 4;
 
@@ -234,8 +237,8 @@ impl Window {
             let needed = (before as f64 * gain) as u64 + self.mtu / 2;
             self.set(needed.clamp(self.bytes / 2, self.bytes));
         } else if waited <= limit * 3 / 4 && !self.cross.is_there() {
-            let search = (1.0 + f64::from(self.empty_rounds) / 12.0).min(1.5);
-            let gain = if self.is_starting { 2.0 } else { gain.clamp(search, 2.0) };
+            let search = (1.0 + f64::from(self.empty_rounds) / 12.0).min(GROWTH_MAX);
+            let gain = if self.is_starting { 2.0 } else { gain.clamp(search, GROWTH_MAX) };
             self.set(
                 self.bytes.max((before.min(self.bytes).min(used + self.mtu) as f64 * gain) as u64),
             );
