@@ -37,7 +37,7 @@ pub use registry::{
 };
 pub use relayed::{Relayed, Word};
 pub use service::Service;
-pub use spare::{is_of_a_connect, is_of_a_leaf, is_transient, may_be_left_out};
+pub use spare::{is_of_a_connect, is_of_a_leaf, is_transient, is_unordered_admin, may_be_left_out};
 pub use sweep::{Sweep, SweepFrame, SweepStep};
 pub use trail::{TrailFrame, TrailWord};
 pub use wills::{KeptWill, WillsFrame};

@@ -7,7 +7,7 @@ use super::frame::{
     ADMIN, BEGUN, BUCKET_KEYS, BUCKET_TAGS, HANDOVER, LOOKUP_ASK, LOOKUP_REPLY, REGISTRY_FORGET,
     RELAYED, REPAIR_ENTRIES, REPAIR_WANTS, RETAINED, TAKEN_OVER, TRANSIENT,
 };
-use super::leaves::Routed;
+use super::leaves::{Routed, TUNNELLED_ADMIN};
 use super::link_frame::ROUTED;
 use super::relayed::Relayed;
 use crate::crdt::retained::RetainedFrame;
@@ -39,6 +39,13 @@ pub fn is_of_a_connect(frame: &[u8]) -> bool {
 #[must_use]
 pub fn is_of_a_leaf(frame: &[u8]) -> bool {
     frame.first() == Some(&super::link_frame::LEAF)
+}
+
+/// Whether they are an admin request or answer whose order does not matter: one of no tunnel or relayed link.
+#[doc(hidden)]
+#[must_use]
+pub fn is_unordered_admin(frame: &[u8]) -> bool {
+    matches!(frame, [ADMIN, first, ..] if *first != TUNNELLED_ADMIN)
 }
 
 /// Whether they are a message that nobody keeps: one of QoS 0.
@@ -79,5 +86,18 @@ mod tests {
             assert_eq!(what(Frame::Relayed(passed(Word::Frame(Lane::Bulk)))), it_is);
             assert_eq!(what(Frame::Relayed(passed(Word::Open(LinkKind::Fast)))), (false, false));
         }
+    }
+
+    #[test]
+    fn admin_frames_of_tunnels_and_relayed_links_keep_their_order() {
+        let bytes = Frame::Admin(Bytes::from_static(b"status")).encode();
+        assert!(is_unordered_admin(&bytes) && !is_unordered_admin(&Frame::Leaving.encode()));
+        assert!(!is_unordered_admin(
+            &Frame::Admin(Bytes::from_static(&[TUNNELLED_ADMIN, 1])).encode()
+        ));
+        let (from, to, word) = (NodeKey(1), NodeKey(2), Word::Frame(Lane::Bulk));
+        assert!(!is_unordered_admin(
+            &Frame::Relayed(Relayed { from, to, link: 3, word, bytes }).encode()
+        ));
     }
 }

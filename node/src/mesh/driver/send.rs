@@ -4,17 +4,22 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use verge_broker_core::ledger::Qos0Drop;
-use verge_mesh::{LinkInfo, SendError};
-use verge_mesh_proto::wire::{is_of_a_connect, is_of_a_leaf, is_transient, may_be_left_out};
+use verge_mesh::{Lane, LinkInfo, Links, SendError};
+use verge_mesh_proto::wire::{
+    is_of_a_connect, is_of_a_leaf, is_transient, is_unordered_admin, may_be_left_out,
+};
 use verge_mesh_proto::{LANE_BUSY_BYTES, LANE_CROWDED_BYTES};
 use verge_model::{NodeId, NodeKey, Role};
 use verge_service::mesh::links::core_lane;
 
 use super::Driver;
 
+/// The largest admin frame that overtakes a backlog, and the backlog that it may wait for.
+const OVERTAKING_BYTES_MAX: usize = 16 << 10;
+
 /// Whether a CONNECT or a message for a neighbour may be waiting for the reply to a frame.
-pub(super) fn is_request(lane: verge_mesh::Lane, frame: &[u8]) -> bool {
-    lane == verge_mesh::Lane::Control
+pub(super) fn is_request(lane: Lane, frame: &[u8]) -> bool {
+    lane == Lane::Control
         && (is_of_a_connect(frame) || is_of_a_leaf(frame) || may_be_left_out(frame))
 }
 
@@ -41,7 +46,7 @@ impl Driver {
 
     /// Clients may publish more at QoS 0 or connect faster than a link carries, repair may find more missing than a lane holds, and
     /// more sessions may wait for a node that is back: all do without what comes while much waits.
-    pub(super) fn send(&self, peer: NodeKey, lane: verge_mesh::Lane, frame: Bytes) {
+    pub(super) fn send(&self, peer: NodeKey, lane: Lane, frame: Bytes) {
         let Some(links) = &self.links else { return };
         if is_transient(&frame) {
             return match links.send_perishable(peer, lane, frame) {
@@ -58,18 +63,30 @@ impl Driver {
             let peer = self.name_of(peer);
             return tracing::warn!(peer, "clients connect faster than a link reports them");
         }
-        // There it shares a packet with QUIC's acknowledgement of those messages, or with data.
-        let shared = verge_mesh::Lane::Telemetry;
-        if self.hub.core().may_answer_on_bulk(peer, &frame)
-            && links.queued_bytes(peer, shared) == 0
-            && links.send(peer, shared, frame.clone()).is_ok()
+        if let Some(better) = self.better_lane(links, peer, &frame)
+            && links.send(peer, better, frame.clone()).is_ok()
         {
             return;
         }
         self.check_sent(peer, Some(links.send(peer, lane, frame)));
     }
 
-    fn dropped(&self, reason: Qos0Drop, lane: verge_mesh::Lane, count: usize) {
+    /// Another lane for a frame whose order does not matter, by what is queued for the peer.
+    fn better_lane(&self, links: &Links, peer: NodeKey, frame: &[u8]) -> Option<Lane> {
+        let (core, queued) = (self.hub.core(), |lane| links.queued_bytes(peer, lane));
+        if core.may_answer_on_bulk(peer, frame) {
+            // There it shares a packet with QUIC's acknowledgement of those messages, or with data.
+            return (queued(Lane::Telemetry) == 0).then_some(Lane::Telemetry);
+        }
+        // An operator needs a node's status most when it has a backlog.
+        let overtakes = is_unordered_admin(frame)
+            && frame.len() <= OVERTAKING_BYTES_MAX
+            && queued(Lane::Telemetry) + queued(Lane::Bulk) > OVERTAKING_BYTES_MAX
+            && core.is_linked(peer, verge_mesh_proto::LinkKind::Fast);
+        overtakes.then_some(Lane::Control)
+    }
+
+    fn dropped(&self, reason: Qos0Drop, lane: Lane, count: usize) {
         self.shared.counters.dropped_qos0_for(reason, core_lane(lane).class(), count);
     }
 
