@@ -72,6 +72,10 @@ class Node:
         command = "verge", "ctl", "--admin", self.admin, "--json", *words
         return json.loads(self.site.run_program(*command).stdout)
 
+    def is_linked_to(self, name):
+        members = self.api("/api/v1/members")["items"]
+        return any(it["node_id"] == name and it["linked"] for it in members)
+
     def warnings(self, prefix):
         items = self.api("/api/v1/warnings?limit=1000")["items"]
         return [item for item in items if item["topic"].startswith(f"{prefix}/")]

@@ -6,6 +6,7 @@ west    east                far              regional
 
 import base64
 import json
+import signal
 import socket
 import urllib.error
 from dataclasses import replace
@@ -245,6 +246,22 @@ class Mesh(MeshTest):
         self.sender.sync(repeater)
         for node in self.west, self.east:
             self.assert_in_force(node, [update])
+
+    def test_versions_that_pass_a_slow_regional_node_come_once(self):
+        first = Denm(road(0))
+        second = first.next(relevance=1000)
+        versions = first, second, second.next(validity=700)
+        listener = self.subscriber(self.east, self.denms, self.sender)
+        self.site.until("the neighbours are linked", lambda: self.west.is_linked_to("east"))
+        regional = self.site.servers["regional"]
+        regional.send_signal(signal.SIGSTOP)
+        try:
+            self.warn(*versions)
+            payloads = [message.payload for message in listener.take(len(versions))]
+        finally:
+            regional.send_signal(signal.SIGCONT)
+        self.assertEqual(payloads, [denm.uper() for denm in versions])
+        self.assert_gets(listener, [], self.sender)
 
     def test_an_update_and_a_cancellation_reach_the_earlier_area(self):
         first, second = Denm(road(1500)), Denm(road(1500))

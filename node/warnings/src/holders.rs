@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher as _;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +20,9 @@ use super::record::{Authority, Id, Record, Tag, encode};
 
 /// Most records of one session.
 const MARKS_MAX: usize = 256;
+
+/// Announced publications that a mark remembers. The session gets an earlier one again.
+const ANNOUNCED_MAX: usize = 4;
 
 /// After so many marks, the sessions that got none of them are forgotten.
 const GENERATION: usize = 125_000;
@@ -44,9 +48,15 @@ pub struct Mark {
     is_end: bool,
     /// The hash of the message's payload.
     payload: u32,
-    /// The [name](name_of) of the publication, if this node announced it ahead of its forwarded copy.
     #[serde(skip)]
-    pub announced: Option<u32>,
+    announced: Announced,
+}
+
+/// The last publications of a record that this node announced ahead of their forwarded copies, the latest first.
+/// A neighbour's versions come on its own link, and several may pass the copies that a server routes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Announced {
+    names: [Option<NonZeroU32>; ANNOUNCED_MAX],
 }
 
 impl Mark {
@@ -65,7 +75,7 @@ impl Mark {
             until: if record.key.subject.has_ends() { record.until } else { UnixMillis(0) },
             is_end: current.rank.is_end,
             payload: hash_of(&current.message.payload),
-            announced: None,
+            announced: Announced::default(),
         }
     }
 
@@ -74,8 +84,16 @@ impl Mark {
         Self { tag, is_end: self.is_end && tag == self.tag, payload: hash_of(payload), ..self }
     }
 
-    pub fn announcing(self, publication: MessageId) -> Self {
-        Self { announced: Some(name_of(publication)), ..self }
+    /// For the announcement of a publication to a session that had the mark `before`.
+    pub fn announcing(self, publication: MessageId, before: Option<Self>) -> Self {
+        let mut announced = before.map(|it| it.announced).unwrap_or_default();
+        announced.names.rotate_right(1);
+        announced.names[0] = Some(name_of(publication));
+        Self { announced, ..self }
+    }
+
+    pub fn has_announced(&self, publication: MessageId) -> bool {
+        self.announced.names.contains(&Some(name_of(publication)))
     }
 
     /// Whether the session holds a protected version of which this node knows nothing, so that the
@@ -88,8 +106,8 @@ impl Mark {
     }
 }
 
-pub fn name_of(id: MessageId) -> u32 {
-    (id.node.0 ^ id.seq) as u32
+fn name_of(id: MessageId) -> NonZeroU32 {
+    NonZeroU32::new((id.node.0 ^ id.seq) as u32).unwrap_or(NonZeroU32::MAX)
 }
 
 fn hash_of(payload: &[u8]) -> u32 {
@@ -209,14 +227,20 @@ impl Holders {
     pub fn doubt(&mut self) {
         let all = self.recent.values_mut().chain(self.older.values_mut());
         all.flat_map(|it| &mut it.marks)
-            .for_each(|it| (it.is_queued, it.announced) = (false, None));
+            .for_each(|it| (it.is_queued, it.announced) = (false, Announced::default()));
     }
 
     /// A message has not reached its session. Returns whether a record may be due again.
     pub fn note_dropped(&mut self, no: SessionNo, payload: &[u8], now: Now) -> bool {
         let (held, payload) = (self.held_mut(no, now), hash_of(payload));
         if let Some(it) = held.marks.iter_mut().rfind(|it| it.payload == payload) {
-            *it = Mark { tag: None, is_queued: false, is_end: false, announced: None, ..*it };
+            *it = Mark {
+                tag: None,
+                is_queued: false,
+                is_end: false,
+                announced: <_>::default(),
+                ..*it
+            };
             return true;
         }
         if held.marks.len() == MARKS_MAX {
@@ -277,8 +301,16 @@ mod tests {
             until: UnixMillis(u64::MAX),
             is_end: false,
             payload: hash_of(&id.to_be_bytes()),
-            announced: None,
+            announced: Announced::default(),
         }
+    }
+
+    #[test]
+    fn a_mark_remembers_its_last_announcements() {
+        let id = |seq| MessageId { node: verge_model::NodeKey(7), incarnation: 1, seq };
+        let announce = |before, seq| Some(mark(1).announcing(id(seq), before));
+        let last = (1..=5).fold(None, announce).unwrap();
+        assert_eq!([1, 2, 5, 6].map(|seq| last.has_announced(id(seq))), [false, true, true, false]);
     }
 
     #[test]

@@ -2,7 +2,8 @@
 //!
 //! | a message that is | goes to |
 //! |---|---|
-//! | current | its subscribers, except those to whom this node has announced it already |
+//! | announced to a subscriber already | not that one |
+//! | current | its subscribers |
 //! | outdated | subscribers without `$near`, who then get the current version again |
 //! | not its owner's | nobody |
 //!
@@ -19,7 +20,7 @@ use verge_mqtt_proto::session::Stored;
 use verge_mqtt_proto::topic::matching::matches;
 use verge_storage::Batch;
 use verge_storage::key::LANE_OWN;
-use verge_warnings::holders::{Mark, name_of};
+use verge_warnings::holders::Mark;
 use verge_warnings::record::{Record, Subject, cover};
 use verge_warnings::{Change, Standing};
 
@@ -60,10 +61,9 @@ impl Planner {
                 _ if it.share.is_some() => true,
                 _ if mark.is_some_and(|it| it.rejects(after, now.wall)) => false,
                 Standing::Unproven => false,
+                _ if mark.is_some_and(|it| it.has_announced(message.id)) => false,
                 Standing::Outdated => !follows(it),
-                Standing::Current | Standing::Ahead(_) => {
-                    mark.is_none_or(|mark| mark.announced != Some(name_of(message.id)))
-                }
+                Standing::Current | Standing::Ahead(_) => true,
             };
             if !stays {
                 delete_delivery(it, batch);
@@ -203,7 +203,8 @@ impl Planner {
                 (Arc::new(Message { id: shared.next_will_id(), ..message }), plan.deliveries.len());
             self.deliver(self.matches.locals.iter(), &message, now, batch, plan);
             for (_, it) in &plan.deliveries[planned..] {
-                let mark = Mark::of(id, record, self.arrives(it)).announcing(first.id);
+                let before = holders.get(it.session, id);
+                let mark = Mark::of(id, record, self.arrives(it)).announcing(first.id, before);
                 holders.note(it.session, mark, now);
             }
         }
