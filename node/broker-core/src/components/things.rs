@@ -106,7 +106,7 @@ impl Component for Things {
 
     fn handle_timeout(&mut self, cx: &mut Context<'_>) {
         self.members_due = cx.now.mono + MEMBERS_PERIOD;
-        pass_members(&cx.shared.things, cx.core, cx.shared.catch_up().settings);
+        pass_members(&cx.shared.things, cx.core, cx.shared.catch_up().settings, cx.now.mono);
     }
 
     fn poll_timeout(&self) -> Millis {
@@ -133,7 +133,7 @@ impl Component for Things {
 }
 
 /// Call it when all channel events are passed, or a linked replica would count as one that takes no part.
-fn pass_members(things: &ThingService, core: &MeshCore, settings: Freshness) {
+fn pass_members(things: &ThingService, core: &MeshCore, settings: Freshness, now: Millis) {
     let (all, mut members) = (core.members(), Members::default());
     let (mut linked, mut missing) = (0, 0);
     for member in &all {
@@ -147,6 +147,14 @@ fn pass_members(things: &ThingService, core: &MeshCore, settings: Freshness) {
                 members.misses_regional |= !is_linked;
             }
             Some(Role::Cloud) => {}
+            // The arrival of a regional node makes units leaves, and they link again with their documents.
+            Some(_)
+                if !is_linked
+                    && core.own().role == Role::Regional
+                    && core.is_away_for_change(member.node_id.key(), now) =>
+            {
+                members.misses_replica = true;
+            }
             Some(_) => *if is_linked { &mut linked } else { &mut missing } += 1,
             None => members.misses_replica |= member.up,
         }

@@ -41,6 +41,8 @@ pub struct Members {
 pub(super) struct Mesh {
     pub(super) node: NodeKey,
     pub(super) members: Members,
+    /// A link has ended since, which they do not show yet.
+    pub(super) are_members_stale: bool,
     pub(super) peers: BTreeMap<NodeKey, Peer>,
     pub(super) is_replica: bool,
     /// As a replica, it need not ask any other.
@@ -64,6 +66,7 @@ impl Mesh {
         Self {
             node,
             members,
+            are_members_stale: false,
             peers,
             is_replica: false,
             is_current: false,
@@ -112,8 +115,10 @@ impl Mesh {
         let is_copying = is_regional
             && !has_regional
             && self.peers.values().any(|it| it.hello.is_some() && !it.is_caught_up);
+        let may_miss_unit = is_regional && self.are_members_stale;
         let is_founder = has_joined
             && !is_copying
+            && !may_miss_unit
             && !is_any_missed
             && !misses_replica
             && !self.is_settling

@@ -147,7 +147,7 @@ impl Things {
         if members.has_outdated_jobs != self.mesh.members.has_outdated_jobs {
             self.watches.review_all();
         }
-        self.mesh.members = members;
+        (self.mesh.members, self.mesh.are_members_stale) = (members, false);
     }
 
     /// A peer is linked; with whether it is regional, and in this region.
@@ -159,6 +159,7 @@ impl Things {
     /// Its link has ended.
     pub fn handle_link_down(&mut self, peer: NodeKey) {
         if self.mesh.peers.remove(&peer).is_some() {
+            self.mesh.are_members_stale = true;
             self.watches.forget(peer);
         }
     }

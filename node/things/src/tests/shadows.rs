@@ -229,3 +229,23 @@ fn security_a_change_beyond_a_grant_is_taken_only_once_it_is_granted() {
     mesh.split(&[]);
     assert_eq!(mesh.reported(0), json!({"a": 1}));
 }
+
+#[test]
+fn a_first_regional_node_is_not_complete_because_a_link_has_ended() {
+    let mut mesh = Mesh::default();
+    mesh.nodes.push(mesh.start(0, None));
+    let (unit, members) =
+        (NodeKey(9), Members { is_regional: true, has_joined: true, ..<_>::default() });
+    mesh.nodes[0].things.handle_link_up(unit, (false, true), Millis(0));
+    mesh.nodes[0].things.set_members(members);
+    let now = mesh.time();
+    mesh.nodes[0].things.step(now, false);
+    mesh.nodes[0].things.handle_link_down(unit);
+    while mesh.nodes[0].things.poll_output().is_some() {}
+    mesh.nodes[0].things.handle_commit(true, now.mono);
+    mesh.wait(100);
+    assert!(!mesh.nodes[0].things.overview().is_complete);
+    mesh.nodes[0].things.set_members(members);
+    mesh.wait(100);
+    assert!(mesh.nodes[0].things.overview().is_complete);
+}
