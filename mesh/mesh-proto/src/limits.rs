@@ -34,6 +34,9 @@ pub(crate) const CHANGE_BACKLOG_MAX: u64 = 4_096;
 /// For how long after it has announced that change its links may end for it.
 pub(crate) const CHANGE_ANNOUNCED_FOR: Duration = Duration::from_secs(4);
 
+/// Most bytes of QoS 0 messages that a node holds for links that end for such changes.
+pub(crate) const TRANSIENTS_HELD_BYTES_MAX: usize = 16 << 20;
+
 /// For how long a former leaf's messages wait for a leaf that has linked to it, and not to their server.
 pub(crate) const LEAF_REACHES_SERVER_WITHIN: Duration = Duration::from_secs(10);
 

@@ -28,6 +28,8 @@ pub enum ToShard {
     ClaimOwnSessions,
     /// The node has its mesh's routes: forward what was accepted without them.
     RoutesKnown,
+    /// Forward the QoS 0 messages that were kept back for a change between leaf and peer.
+    ReleaseQos0,
     /// Nothing is known any more of a node that had no link.
     ContactDropped(NodeKey),
     /// The answer to [`ToHub::Fence`], for this ticket and all before it.
@@ -56,6 +58,7 @@ impl ToShard {
             Self::QueuesChanged
             | Self::ClaimOwnSessions
             | Self::RoutesKnown
+            | Self::ReleaseQos0
             | Self::ContactDropped(_)
             | Self::FencePassed(_)
             | Self::Offer(_)

@@ -47,7 +47,7 @@ use crate::shard::api::{Delivery, ShardIndex};
 use crate::shared::NodeShared;
 use crate::topic_policy::{RuleOutcome, Scope};
 use crate::topics::{Topic, Topics};
-use crate::unrouted::UnroutedLog;
+use crate::unrouted::{HeldQos0, UnroutedLog};
 
 /// Deliveries of one message, by shard. Most messages have one; more room would be moved with it at
 /// every step.
@@ -84,6 +84,7 @@ pub struct Planner {
     pub(crate) recent: Option<Box<Recent>>,
     /// Only a shard in a mesh has one.
     pub(crate) unrouted: Option<Box<UnroutedLog>>,
+    pub(crate) held_qos0: HeldQos0,
 }
 
 impl Planner {
@@ -100,6 +101,7 @@ impl Planner {
             onward: None,
             recent: None,
             unrouted: None,
+            held_qos0: HeldQos0::default(),
         }
     }
 
@@ -244,7 +246,7 @@ impl Planner {
             self.deliver(offline.iter(), message, now, batch, &mut plan);
         }
         if is_deferred {
-            plan.stored = true;
+            plan.stored |= message.qos != QoS::AtMostOnce;
             // It is too early to say that nobody wants it.
             plan.recipients += 1;
         } else if self.shared.leaves.is_leaf() {

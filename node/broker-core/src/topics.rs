@@ -114,6 +114,8 @@ impl Topics {
                 }
                 _ if shared.things.is_on() && is_request(name) => Interest::Stores,
                 Interest::None if v2x.reads(name) || v2x.signed.verifies(name) => Interest::Reads,
+                // The routes do not tell yet whether another node wants it.
+                Interest::None if shared.leaves.holds_qos0() => Interest::Reads,
                 interest @ (Interest::None | Interest::Reads | Interest::Stores) => interest,
             };
             topic.generation = generation;

@@ -454,7 +454,10 @@ impl Driver {
                 self.close(peer, &reason);
             }
             HubOutput::Refused { peer, kind, reason } => {
-                tracing::warn!(%peer, ?kind, reason, "peer refused");
+                match self.hub.core().is_away_for_change(peer.key(), now.mono) {
+                    true => tracing::info!(%peer, ?kind, reason, "peer refused"),
+                    false => tracing::warn!(%peer, ?kind, reason, "peer refused"),
+                }
                 // The other link of the pair may be that of its later incarnation.
                 if let Some(links) = &self.links {
                     links.close_link(peer.key(), kind_of(kind), &reason);
@@ -514,7 +517,10 @@ impl Driver {
                 self.view_is_old();
             }
             HubOutput::MemberDown(node) => {
-                tracing::warn!(peer = %node, "member down");
+                match self.hub.core().is_away_for_change(node.key(), now.mono) {
+                    true => tracing::info!(peer = %node, "member down"),
+                    false => tracing::warn!(peer = %node, "member down"),
+                }
                 self.view_is_old();
             }
         }

@@ -1,7 +1,7 @@
 //! Which topology a mesh gets, and how it changes under traffic.
 
 use serde_json::{Value, json};
-use verge_mqtt_proto::QoS::{AtLeastOnce, ExactlyOnce};
+use verge_mqtt_proto::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
 
 use super::custody::{publish, receive, seen_down};
 use crate::client::Client;
@@ -113,6 +113,46 @@ fn a_mesh_changes_in_both_directions_and_every_message_comes_once_and_in_order()
         (0..sent).for_each(|number| assert_eq!(client.next().text(), number.to_string()));
         client.work(millis(200));
         assert_eq!(client.take(), None);
+    }
+}
+
+#[test]
+fn a_change_loses_no_qos_0_message_and_keeps_their_order() {
+    let site = Site::new();
+    let r = server(&site, "full", &[]);
+    let [a, b] = ["a", "b"].map(|name| unit(&site, name, &[&r]));
+    let nodes = [&r, &a, &b];
+    linked(&nodes);
+    // Each node has a writer, and a reader for each of the other two.
+    let mut readers = Vec::new();
+    for (from, at) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        let mut reader = client(&format!("reader-{from}-{at}"), nodes[at]);
+        reader.subscribe(&format!("t/{from}/{at}"), AtMostOnce);
+        routed(nodes[from], &format!("t/{from}/{at}"), nodes[at]);
+        readers.push(reader);
+    }
+    let mut writers = [0, 1, 2].map(|from| client(&format!("writer-{from}"), nodes[from]));
+    let mut sent = 0;
+    for name in ["leaves", "full", "leaves"] {
+        choose(&site, name);
+        r.hang_up();
+        let (first, mut after) = (sent, 0);
+        until("the units have changed, and messages flow", || {
+            for _ in 0..20 {
+                for (from, writer) in writers.iter_mut().enumerate() {
+                    for at in (0..nodes.len()).filter(|at| *at != from) {
+                        writer.publish(&format!("t/{from}/{at}"), &sent.to_string(), AtMostOnce);
+                    }
+                    writer.work(millis(1));
+                }
+                sent += 1;
+            }
+            after += usize::from([&a, &b].iter().all(|it| topology(it)["name"] == name));
+            after > 3
+        });
+        for reader in &mut readers {
+            (first..sent).for_each(|number| assert_eq!(reader.next().text(), number.to_string()));
+        }
     }
 }
 

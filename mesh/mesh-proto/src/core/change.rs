@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | empty | all its logs | all its logs, and then its servers' |
 //! | announce | tells its peers, which then wait for it as for a slow link | the same |
+//! | pause | lets its peers [hold their QoS 0 messages](super::transients) | the same |
 //! | change | closes its links, and forgets other units and all routes | closes its links |
 //! | store | accepts no link until the change is on its disk | the same |
 //! | link | to its servers | to all nodes, and fetches their routes and all users |
@@ -44,9 +45,15 @@ struct Drain {
     round: u64,
     /// Where the logs ended that held messages when the leaf asked.
     ends: Vec<(NodeKey, [u64; Class::ALL.len()])>,
+    /// The same for the QoS 0 messages that were held.
+    held_mark: u64,
 }
 
 impl Change {
+    pub(super) fn round(&self) -> u64 {
+        self.round
+    }
+
     pub(super) fn link_down(&mut self, peer: NodeKey) {
         self.drains.remove(&peer);
     }
@@ -120,7 +127,10 @@ impl MeshCore {
     #[doc(hidden)]
     pub fn ask_barrier(&mut self) {
         self.flushes.ask_barrier();
-        self.leaves.iter_mut().for_each(|leaves| leaves.change.undrained = None);
+        if let Some(leaves) = &mut self.leaves {
+            leaves.change.undrained = None;
+            leaves.transients.end_request();
+        }
         self.settle();
     }
 
@@ -135,7 +145,9 @@ impl MeshCore {
     #[doc(hidden)]
     #[must_use]
     pub fn is_emptied(&self) -> bool {
-        self.is_barrier_passed() && self.backlog().next().is_none()
+        self.is_barrier_passed()
+            && self.backlog().next().is_none()
+            && self.leaves.iter().all(|leaves| leaves.transients.is_emptied())
     }
 
     /// Whether all peers that answer know of the change, and the messages of this leaf have also left its servers.
@@ -318,7 +330,7 @@ impl MeshCore {
         }
     }
 
-    fn answers(&self, node: NodeKey) -> bool {
+    pub(super) fn answers(&self, node: NodeKey) -> bool {
         self.leaves.as_ref().is_some_and(|leaves| leaves.link(node).reach == Reach::Linked)
     }
 
@@ -343,7 +355,8 @@ impl MeshCore {
         let ends = nodes.into_iter().map(|node| (node, self.senders.ends(node))).collect();
         if let Some(leaves) = &mut self.leaves {
             leaves.change.note_announced(unit, now);
-            leaves.change.drains.insert(unit, Drain { round, ends });
+            let held_mark = if routes_for_it { leaves.transients.mark() } else { 0 };
+            leaves.change.drains.insert(unit, Drain { round, ends, held_mark });
         }
     }
 
@@ -353,7 +366,7 @@ impl MeshCore {
             return;
         };
         let (mut drains, now) = (std::mem::take(&mut leaves.change.drains), leaves.now.mono);
-        drains.retain(|leaf, Drain { round, ends }| {
+        drains.retain(|leaf, Drain { round, ends, held_mark }| {
             // The units of a region change at about the same time.
             let is_gone = |node| {
                 !self.fx.established(node, LinkKind::Fast) && !self.is_away_for_change(node, now)
@@ -362,10 +375,12 @@ impl MeshCore {
                 .pop_if(|(node, ends)| is_gone(*node) || self.senders.reached(*node, ends))
                 .is_some()
             {}
-            if ends.is_empty() {
+            let is_drained = ends.is_empty()
+                && self.leaves.iter().all(|it| it.transients.has_passed(*held_mark, *leaf));
+            if is_drained {
                 self.send_topology(*leaf, TopologyFrame::Drained(*round));
             }
-            !ends.is_empty()
+            !is_drained
         });
         self.leaves.iter_mut().for_each(|it| it.change.drains = std::mem::take(&mut drains));
     }

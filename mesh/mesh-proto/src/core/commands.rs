@@ -249,15 +249,6 @@ impl MeshCore {
         self.settle();
     }
 
-    /// Sends a message that no log holds, on the lane of its class; false if no link leads there.
-    pub fn send_transient(&mut self, to: NodeKey, class: Class, record: Bytes) -> bool {
-        let lane = Lane::of(class);
-        let region = self.regions.is_region(to);
-        let to = if region { self.regions.ways().at_once(to) } else { Some(to) };
-        let Some(to) = to else { return false };
-        record.len() < FRAME_BYTES_MAX && self.fx.send(to, lane, &Frame::Transient(record))
-    }
-
     /// Sends a frame of the handover protocol; `false`: there is no link, or it is too large.
     pub fn send_handover(&mut self, to: NodeKey, bytes: Bytes) -> bool {
         let (fits, frame) = (bytes.len() < FRAME_BYTES_MAX, Frame::Handover(bytes));

@@ -49,7 +49,7 @@ impl MeshCore {
                 Ok(())
             }
             Ok(Some(LinkFrame::Topology(frame))) => {
-                self.take_topology_frame(peer, frame, now.mono);
+                self.take_topology_frame(peer, lane, frame, now.mono);
                 Ok(())
             }
             Ok(Some(LinkFrame::Routed(routed))) => self.take_routed(peer, routed, now),

@@ -11,6 +11,7 @@ use super::change::Change;
 use super::neighbours::{NeighbourAsk, Pairs};
 use super::overtaking::Overtaking;
 use super::topology::Topology;
+use super::transients::Transients;
 use crate::config::NodeInfo;
 use crate::leaves::{ContactEvent, Contacts, Fences, Hop, LeafRoutes, Report, Watches};
 use crate::limits::ROSTER_LISTINGS_MAX;
@@ -24,6 +25,7 @@ pub(super) struct Leaves {
     pub(super) topology: Topology,
     pub(super) change: Change,
     pub(super) overtaking: Overtaking,
+    pub(super) transients: Transients,
     pub(super) contacts: Contacts,
     pub(super) watches: Watches,
     pub(super) routes: LeafRoutes,
@@ -52,6 +54,7 @@ impl Leaves {
             topology,
             change: Change::default(),
             overtaking: Overtaking::default(),
+            transients: Transients::default(),
             contacts: Contacts::default(),
             watches: Watches::default(),
             routes: LeafRoutes::new(incarnation),

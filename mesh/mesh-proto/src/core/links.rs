@@ -314,6 +314,7 @@ impl MeshCore {
         if before == LinkState::Established {
             self.miss(peer, kind, now.mono);
             self.note_channel_link(peer, kind, false);
+            self.leaves.iter_mut().for_each(|leaves| leaves.transients.link_down(peer, kind));
             if relayed {
                 self.fx.push(Output::Relayed { peer, kind, up: false });
             }

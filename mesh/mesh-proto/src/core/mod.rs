@@ -41,6 +41,7 @@ mod settings;
 pub(crate) mod starts;
 mod sweep;
 pub(crate) mod topology;
+mod transients;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -334,6 +335,7 @@ impl MeshCore {
             self.leaves.as_ref().and_then(|leaves| leaves.pairs.poll_timeout()),
             self.leaves.as_ref().and_then(|leaves| leaves.topology.poll_timeout()),
             self.leaves.as_ref().and_then(|leaves| leaves.overtaking.poll_timeout()),
+            self.leaves.as_ref().and_then(|leaves| leaves.transients.poll_timeout()),
         ];
         others.into_iter().flatten().fold(own, Millis::min)
     }
@@ -376,6 +378,7 @@ impl MeshCore {
         if let Some(leaves) = &mut self.leaves {
             leaves.routes.push(&mut self.fx);
             self.answer_leaves();
+            self.release_transients();
             self.answer_drains();
             self.answer_pass_ons();
         }

@@ -329,6 +329,8 @@ impl MeshCore {
             return Ok(());
         };
         self.end_link(from, kind, now);
+        // A link of this node's own would replace this one, and lose what the peer has sent on it.
+        self.sought.entry((from, kind)).or_insert(Sought::since(now.mono)).asked = now.mono;
         self.fx.open_way(
             from,
             kind,

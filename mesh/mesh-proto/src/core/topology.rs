@@ -304,7 +304,13 @@ impl MeshCore {
         }
     }
 
-    pub(super) fn take_topology_frame(&mut self, peer: NodeKey, frame: TopologyFrame, now: Millis) {
+    pub(super) fn take_topology_frame(
+        &mut self,
+        peer: NodeKey,
+        lane: Lane,
+        frame: TopologyFrame,
+        now: Millis,
+    ) {
         let is_own_server = self.is_own_server(peer) && self.accepts_relay(peer);
         let is_unit = self.greeted.get(&peer).is_some_and(|info| info.role == Role::Rsu);
         let Some(leaves) = &mut self.leaves else { return };
@@ -341,7 +347,12 @@ impl MeshCore {
             TopologyFrame::Drained(round) => leaves.change.note_drained(peer, round),
             TopologyFrame::PassOn(leaf) if is_unit => self.take_pass_on(peer, leaf, now),
             TopologyFrame::PassedOn(leaf) => self.release_behind(peer, Some(leaf)),
-            TopologyFrame::Unlike(_) | TopologyFrame::Drain(_) | TopologyFrame::PassOn(_) => {
+            TopologyFrame::Pause(round) if is_unit => self.take_pause(peer, lane, round, now),
+            TopologyFrame::Paused(round) => leaves.transients.note_paused(peer, lane, round),
+            TopologyFrame::Unlike(_)
+            | TopologyFrame::Drain(_)
+            | TopologyFrame::PassOn(_)
+            | TopologyFrame::Pause(_) => {
                 self.counters.frames_stray += 1;
             }
         }
@@ -478,8 +489,20 @@ impl MeshCore {
     }
 
     pub(super) fn send_topology(&mut self, to: NodeKey, frame: TopologyFrame) {
-        if self.peer_features.get(&to).is_some_and(|it| it.mode() != Mode::Unaware) {
-            self.fx.send_encoded(to, Lane::Control, <LinkFrame>::Topology(frame).encode());
+        self.send_topology_on(to, Lane::Control, frame);
+    }
+
+    /// Returns false if the peer's release does not know such frames.
+    pub(super) fn send_topology_on(
+        &mut self,
+        to: NodeKey,
+        lane: Lane,
+        frame: TopologyFrame,
+    ) -> bool {
+        let is_aware = self.peer_features.get(&to).is_some_and(|it| it.mode() != Mode::Unaware);
+        if is_aware {
+            self.fx.send_encoded(to, lane, <LinkFrame>::Topology(frame).encode());
         }
+        is_aware
     }
 }

@@ -79,6 +79,9 @@ pub(crate) enum TopologyFrame {
     /// To a server: a former leaf holds its messages for this leaf. It answers when the leaf has taken its own.
     PassOn(NodeKey),
     PassedOn(NodeKey),
+    /// On every lane, after the drain: hold this lane's QoS 0 messages for the next link. The answer takes the same lane.
+    Pause(u64),
+    Paused(u64),
 }
 
 /// A frame that servers carry between two nodes without a link.

@@ -1,6 +1,6 @@
 //! Takes a unit through its change from peer to [leaf](crate::leaves), or back.
 //!
-//! Clients stay connected, and get each other's messages as ever. For other nodes, QoS 1 and 2 messages are
+//! Clients stay connected, and get each other's messages as ever. For other nodes, messages are
 //! [kept back](crate::unrouted) until the new path is open. Handovers wait for them as for a leaf's.
 
 use std::collections::BTreeMap;
@@ -13,6 +13,7 @@ use verge_storage::Promise;
 use super::Hub;
 use super::leaves::Part;
 use super::neighbours::Lending;
+use crate::mail::{HubAction, ToShard};
 use crate::shard::api::{ShardIndex, Ticket};
 
 /// How often a unit looks whether it can go on, if nothing else wakes it.
@@ -24,6 +25,9 @@ const LOOK_SELDOM: Duration = Duration::from_secs(1);
 /// For how long it tries to empty its logs, and how long it rests if that fails.
 const EMPTY_WITHIN: Duration = Duration::from_secs(3);
 const REST: Duration = Duration::from_secs(10);
+
+/// For how long it keeps QoS 0 messages back. They then go by the routes that it has.
+const QOS0_HELD_FOR: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Stage {
@@ -54,6 +58,7 @@ pub(super) struct Change {
     /// No change begins before.
     rests_until: Millis,
     pub(super) due: Option<Millis>,
+    qos0_held_until: Option<Millis>,
     /// The last fence that each shard has asked for meanwhile.
     fences: BTreeMap<ShardIndex, u64>,
 }
@@ -116,12 +121,16 @@ impl Hub {
     pub(super) fn review_change(&mut self, now: Now) {
         if self.may_begin_change(now.mono) {
             self.keep_back();
+            self.hold_qos0(Some(now.mono + QOS0_HELD_FOR));
             *self.shared.leaves.detour.write() = self.core.detour();
             self.core.ask_barrier();
             self.change.stage = Stage::Emptying { until: now.mono + EMPTY_WITHIN };
         }
         while let Some(next) = self.next_stage(now) {
             self.change.stage = next;
+        }
+        if self.change.qos0_held_until.is_some_and(|until| until <= now.mono) {
+            self.hold_qos0(None);
         }
         self.drain(now);
         self.change.due = match self.change.stage {
@@ -180,6 +189,7 @@ impl Hub {
                 })
             }
             Stage::Routed if self.core.is_barrier_passed() => {
+                self.hold_qos0(None);
                 self.release_unrouted();
                 Some(Stage::Replaying)
             }
@@ -215,6 +225,9 @@ impl Hub {
         if !is_emptied || !self.core.are_peers_ready() && !is_late {
             return None;
         }
+        if !self.core.are_peers_paused(now.mono) {
+            return None;
+        }
         let linked = self.core.seal(now);
         self.drain(now);
         linked.into_iter().for_each(|peer| self.unlinked(peer, now));
@@ -227,6 +240,17 @@ impl Hub {
     fn keep_back(&mut self) {
         self.shared.leaves.set_changing(true);
         self.shared.unrouted.await_routes();
+    }
+
+    /// Makes the shards keep QoS 0 messages back until then, or forward them now.
+    fn hold_qos0(&mut self, until: Option<Millis>) {
+        let was_held = std::mem::replace(&mut self.change.qos0_held_until, until).is_some();
+        self.shared.leaves.set_holds_qos0(until.is_some());
+        self.shared.router.changed();
+        if was_held && until.is_none() {
+            let tell = |to| HubAction::Mail(ShardIndex(to), ToShard::ReleaseQos0);
+            self.outputs.extend((0..self.config.shards).map(tell));
+        }
     }
 
     fn follow_core(&mut self) -> Stage {

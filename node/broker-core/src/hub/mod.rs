@@ -527,6 +527,11 @@ impl Hub {
         if self.cut_off != cut_off::Review::Done {
             self.review_cut_off(now);
         }
+        for (lane, count) in
+            Lane::ALL.into_iter().zip(self.core.take_dropped_transients().into_iter().flatten())
+        {
+            self.shared.counters.dropped_qos0_for(Qos0Drop::Unlinked, lane.class(), count);
+        }
         self.shared.late.delete_finished(&mut self.batch);
         if !matches!(self.part, leaves::Part::Peer) {
             self.end_leaf_turn(now);
@@ -570,7 +575,7 @@ impl Hub {
         &self.core
     }
 
-    /// Sends a message that nobody keeps: now or never.
+    /// Sends a message that no log holds.
     fn send_transient(&mut self, to: NodeKey, class: Class, record: Bytes) {
         if !self.core.send_transient(to, class, record) {
             self.shared.counters.dropped_qos0_for(Qos0Drop::Unlinked, class, 1);

@@ -49,6 +49,8 @@ pub(crate) struct Leaves {
     is_leaf: AtomicBool,
     /// Whether this unit keeps messages back for a [change](crate::hub) between leaf and peer.
     is_changing: AtomicBool,
+    /// Whether that includes QoS 0.
+    holds_qos0: AtomicBool,
     /// The server that meanwhile gets what cannot be kept back. Its log outlasts the change.
     pub(crate) detour: RwLock<Option<NodeKey>>,
     pub(crate) names: SessionNames,
@@ -91,6 +93,15 @@ impl Leaves {
 
     pub(crate) fn set_changing(&self, is_so: bool) {
         self.is_changing.store(is_so, Ordering::Release);
+    }
+
+    #[inline]
+    pub(crate) fn holds_qos0(&self) -> bool {
+        self.holds_qos0.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_holds_qos0(&self, is_so: bool) {
+        self.holds_qos0.store(is_so, Ordering::Release);
     }
 
     pub(crate) fn detour(&self) -> Option<NodeKey> {

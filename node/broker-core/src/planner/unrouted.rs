@@ -9,12 +9,13 @@ use verge_storage::Batch;
 
 use super::{Plan, Planner};
 use crate::leaves::{Onward, Upward, drop_served};
+use crate::ledger::Qos0Drop;
 use crate::record::{message_from_afar, message_to_record};
 use crate::router::presence::Presence;
 use crate::router::{Match, Matches};
 use crate::topic_policy::Scope;
 use crate::topics::Topic;
-use crate::unrouted::Row;
+use crate::unrouted::{Row, UnroutedLog};
 
 /// The recipients of a message that is kept back.
 pub(super) struct Split {
@@ -24,21 +25,25 @@ pub(super) struct Split {
 }
 
 impl Planner {
-    /// Whether such a message is stored to be routed later: by this node, or by a leaf's server.
+    /// Whether such a message is kept to be routed later: by this node, or by a leaf's server.
     #[inline]
     pub(crate) fn defers(&self, topic: &Topic, qos: QoS) -> bool {
         let shared = &self.shared;
-        self.unrouted
-            .as_ref()
-            .is_some_and(|log| log.is_open(&shared.unrouted) || shared.leaves.is_leaf())
-            && is_kept(topic, qos)
+        self.unrouted.is_some()
+            && shared.leaves.is_leaf()
+            && qos != QoS::AtMostOnce
+            && may_leave(topic)
+            || self.keeps_back(topic, qos)
     }
 
     /// Whether this node does that.
     #[inline]
     pub(super) fn keeps_back(&self, topic: &Topic, qos: QoS) -> bool {
-        self.unrouted.as_ref().is_some_and(|log| log.is_open(&self.shared.unrouted))
-            && is_kept(topic, qos)
+        let is_open = |log: &UnroutedLog| match qos {
+            QoS::AtMostOnce => self.shared.leaves.holds_qos0() || !self.held_qos0.is_empty(),
+            QoS::AtLeastOnce | QoS::ExactlyOnce => log.is_open(&self.shared.unrouted),
+        };
+        self.unrouted.as_deref().is_some_and(is_open) && may_leave(topic)
     }
 
     /// A unit that is changing cannot tell whether a group has a connected member elsewhere.
@@ -57,7 +62,7 @@ impl Planner {
         })
     }
 
-    /// Stores a message that has been planned for this node, but for `offline`. Returns false if it must be forwarded after all.
+    /// Keeps a message that has been planned for this node, but for `offline`. Returns false if it must be forwarded after all.
     #[cold]
     pub(super) fn defer(
         &mut self,
@@ -83,6 +88,12 @@ impl Planner {
         let plain = locals.iter().filter(|found| found.share.is_none());
         let sessions = plain.map(|found| found.session.0).collect();
         let row = Row { message: message_to_record(message), extent, sessions, groups, served };
+        if message.qos == QoS::AtMostOnce {
+            if !self.held_qos0.add(row) {
+                shared.counters.dropped_qos0_for(Qos0Drop::Unlinked, message.class, 1);
+            }
+            return true;
+        }
         log.add(&row, shared.next_queue_seq(), &shared.unrouted, batch)
     }
 
@@ -153,6 +164,6 @@ impl Planner {
 }
 
 #[inline]
-fn is_kept(topic: &Topic, qos: QoS) -> bool {
-    qos != QoS::AtMostOnce && topic.rules.scope != Scope::Node
+fn may_leave(topic: &Topic) -> bool {
+    topic.rules.scope != Scope::Node
 }

@@ -95,6 +95,7 @@ impl Shard {
             }
             ToShard::ClaimOwnSessions => super::handover::offer::claim_own_sessions(self, now),
             ToShard::RoutesKnown => unrouted::begin(self),
+            ToShard::ReleaseQos0 => unrouted::release_qos0(self, now),
             ToShard::ContactDropped(node) => {
                 self.peers.remove(&node);
                 self.partition.miss_no_more(node);

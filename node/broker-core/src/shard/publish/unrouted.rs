@@ -20,6 +20,18 @@ pub(in crate::shard) fn begin(shard: &mut Shard) {
     }
 }
 
+pub(in crate::shard) fn release_qos0(shard: &mut Shard, now: Now) {
+    // The next change may have begun.
+    if shard.shared.leaves.holds_qos0() {
+        return;
+    }
+    for row in shard.planner.held_qos0.take() {
+        let plan = shard.planner.plan_unrouted(row, now, &mut shard.turn.batch);
+        shard.send_transients(&plan);
+        shard.accept(plan, Source::Node, false, now);
+    }
+}
+
 pub(in crate::shard) fn page_stored(shard: &mut Shard, now: Now) {
     let Some(log) = &mut shard.planner.unrouted else { return };
     if !log.page_stored(&shard.shared.unrouted) {

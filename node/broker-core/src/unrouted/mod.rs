@@ -5,7 +5,9 @@
 //! plans the message again for everybody else. New messages join the log until it is empty, which keeps
 //! each publisher's order.
 //!
-//! A unit does the same while it changes between leaf and peer.
+//! A unit does the same while it changes between leaf and peer, and then also [holds QoS 0](qos0).
+
+mod qos0;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +20,7 @@ use verge_storage::key::{KeyBuf, KeyRange};
 use verge_storage::record::MessageRecord;
 use verge_storage::{Batch, Family, Op, Store, StoreError};
 
+pub(crate) use self::qos0::HeldQos0;
 use crate::leaves::Served;
 
 /// Most messages that are planned in one turn: a few milliseconds.
@@ -247,6 +250,11 @@ mod tests {
         }
     }
 
+    pub(super) fn row(seq: u64) -> Row {
+        let (message, extent) = (message(), Extent::default());
+        Row { message, extent, sessions: vec![seq], groups: Vec::new(), served: Vec::new() }
+    }
+
     struct Fixture {
         store: MemoryStore,
         node: Unrouted,
@@ -266,15 +274,7 @@ mod tests {
         }
 
         fn add(&mut self, log: &mut UnroutedLog, seq: u64) -> bool {
-            let (message, extent) = (message(), Extent::default());
-            let row = Row {
-                message,
-                extent,
-                sessions: vec![seq],
-                groups: Vec::new(),
-                served: Vec::new(),
-            };
-            log.add(&row, seq, &self.node, &mut self.batch)
+            log.add(&row(seq), seq, &self.node, &mut self.batch)
         }
 
         fn commit(&mut self) {
