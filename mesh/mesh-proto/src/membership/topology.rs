@@ -52,6 +52,9 @@ impl Membership {
         }
         if !self.roster.is_leaf && !is_leaf {
             self.roster.lapses.remove(&node);
+            // SWIM may have told of it while it was a leaf here.
+            let alive = self.swim.members().find(|it| it.node_id.key() == node).cloned();
+            alive.into_iter().for_each(|identity| self.on_up(identity, now, fx));
         }
         self.inquiries.end(node);
         self.refusals.clear(node);
