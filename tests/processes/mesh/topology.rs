@@ -118,9 +118,21 @@ fn a_mesh_changes_in_both_directions_and_every_message_comes_once_and_in_order()
 
 #[test]
 fn a_change_loses_no_qos_0_message_and_keeps_their_order() {
+    change_under_qos_0("mesh.dials_only=false");
+}
+
+#[test]
+fn a_change_loses_no_qos_0_message_between_units_whose_link_is_relayed() {
+    change_under_qos_0("mesh.dials_only=true");
+}
+
+fn change_under_qos_0(unit_setting: &str) {
     let site = Site::new();
     let r = server(&site, "full", &[]);
-    let [a, b] = ["a", "b"].map(|name| unit(&site, name, &[&r]));
+    let [a, b] = ["a", "b"].map(|name| {
+        let node = site.default_mesh_node(name, "rsu", &[&r]);
+        node.with(["settings.issuers=r", unit_setting]).started()
+    });
     let nodes = [&r, &a, &b];
     linked(&nodes);
     // Each node has a writer, and a reader for each of the other two.
