@@ -124,7 +124,7 @@ pub struct Queues {
     pub fast_lane_bytes: usize,
     /// Bytes queued on one lane of a bulk link.
     pub bulk_lane_bytes: usize,
-    /// Events waiting for the node; readers of lanes wait beyond it.
+    /// Events waiting for the node, other than frames; links wait beyond it.
     pub events: usize,
 }
 

@@ -27,12 +27,12 @@ mod identity;
 mod key_exchange;
 mod lanes;
 mod links;
-mod meter;
 mod peer;
 pub mod pem;
 pub mod pki;
 pub mod prover;
 mod queue;
+mod quic;
 pub mod revocation;
 mod signing;
 mod socket;
@@ -50,7 +50,9 @@ pub use identity::{IdentityError, IdentityFiles, MeshIdentity};
 #[doc(hidden)]
 pub use key_exchange::server_config_with;
 pub use links::{IdentitySource, LaneInfo, LinkEvents, LinkInfo, Links};
-pub use meter::Traffic;
+#[doc(hidden)]
+pub use links::{LinkLoop, Wanted};
+pub use quic::Traffic;
 pub use peer::PeerCertError;
 pub use signing::{Signer, valid_from};
 pub use stats::{LaneCount, LinkStats};

@@ -4,12 +4,12 @@
 //! A frame is either written or its link ends. *Perishable* frames (QoS 0) are the exception: when
 //! they exceed the path's capacity, only the latest are sent, which leaves room for other frames.
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::SendError;
@@ -30,7 +30,6 @@ pub(crate) struct LaneQueue {
     bytes_max: usize,
     // Held for a few pushes or pops, never across an await.
     state: Mutex<State>,
-    changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -45,9 +44,18 @@ struct State {
     closed: bool,
 }
 
+/// What the writer finds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Taken {
+    Frames,
+    Nothing,
+    /// The queue is closed and empty.
+    End,
+}
+
 impl LaneQueue {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, state: Mutex::default(), changed: Notify::new() }
+        Self { bytes_max, state: Mutex::default() }
     }
 
     /// Queues a frame. An empty lane takes one of any size.
@@ -77,28 +85,15 @@ impl LaneQueue {
         }
         state.bytes += cost;
         state.frames.push_back((frame, perishes));
-        drop(state);
-        self.changed.notify_one();
         Ok(())
     }
 
-    /// Moves frames of up to `bytes_max` together, and at least one, into `out`; waits for the first.
-    /// False when the queue is closed and empty.
-    pub(crate) async fn take(&self, bytes_max: usize, out: &mut Vec<Bytes>) -> bool {
-        loop {
-            let changed = self.changed.notified();
-            if let Some(taken) = self.try_take(bytes_max, out) {
-                return taken;
-            }
-            changed.await;
-        }
-    }
-
-    fn try_take(&self, bytes_max: usize, out: &mut Vec<Bytes>) -> Option<bool> {
+    /// Moves frames of up to `bytes_max` together, and at least one, into `out`.
+    pub(crate) fn take(&self, bytes_max: usize, out: &mut Vec<Bytes>) -> Taken {
         let mut state = self.state.lock();
-        let (mut taken, now) = (0, Instant::now());
+        let (mut taken, now) = (0, LazyCell::new(Instant::now));
         while let Some((frame, perishes)) = state.frames.pop_front() {
-            if perishes.is_some_and(|at| at <= now) {
+            if perishes.is_some_and(|at| at <= *now) {
                 state.bytes -= cost(&frame);
                 state.perished += 1;
             } else if taken > 0 && taken + frame.len() > bytes_max {
@@ -110,9 +105,9 @@ impl LaneQueue {
             }
         }
         match (taken, state.closed) {
-            (0, false) => None,
-            (0, true) => Some(false),
-            _ => Some(true),
+            (0, false) => Taken::Nothing,
+            (0, true) => Taken::End,
+            _ => Taken::Frames,
         }
     }
 
@@ -138,15 +133,12 @@ impl LaneQueue {
     /// Takes no more frames; those queued are still written.
     pub(crate) fn close(&self) {
         self.state.lock().closed = true;
-        self.changed.notify_one();
     }
 
     /// Takes no more frames and forgets those queued.
     pub(crate) fn discard(&self) {
         let mut state = self.state.lock();
         *state = State { closed: true, sent: state.sent, ..State::default() };
-        drop(state);
-        self.changed.notify_one();
     }
 
     /// Cost of what is not yet written.
@@ -167,58 +159,58 @@ mod tests {
         Bytes::from(vec![0; len])
     }
 
-    async fn take(queue: &LaneQueue, max: usize) -> Vec<usize> {
+    fn take(queue: &LaneQueue, max: usize) -> Vec<usize> {
         let mut out = Vec::new();
-        queue.take(max, &mut out).await;
+        queue.take(max, &mut out);
         queue.written(&out);
         out.iter().map(Bytes::len).collect()
     }
 
-    #[tokio::test]
-    async fn a_full_lane_refuses_until_something_was_written() {
+    #[test]
+    fn a_full_lane_refuses_until_something_was_written() {
         let queue = LaneQueue::new(2 * (100 + FRAME_COST));
         assert_eq!(queue.push(frame(100)), Ok(()));
         assert_eq!(queue.push(frame(100)), Ok(()));
         assert_eq!(queue.push(frame(0)), Err(SendError::Full));
-        assert_eq!(take(&queue, 1).await, [100]);
+        assert_eq!(take(&queue, 1), [100]);
         assert_eq!(queue.push(frame(0)), Ok(()));
-        assert_eq!(take(&queue, 1 << 20).await, [100, 0]);
+        assert_eq!(take(&queue, 1 << 20), [100, 0]);
         assert_eq!(queue.bytes(), 0);
     }
 
-    #[tokio::test]
-    async fn perishable_frames_leave_room_for_others_and_are_not_written_late() {
+    #[test]
+    fn perishable_frames_leave_room_for_others_and_are_not_written_late() {
         let queue = LaneQueue::new(4 * (100 + FRAME_COST));
         let pushed = [1, 2, 3].map(|less| queue.push_perishable(frame(100 - less)));
         assert_eq!(pushed, [Ok(()), Ok(()), Err(SendError::Full)]);
         assert_eq!(queue.push(frame(100)), Ok(()));
-        assert_eq!(take(&queue, 1 << 20).await, [99, 98, 100]);
+        assert_eq!(take(&queue, 1 << 20), [99, 98, 100]);
         queue.push_until(frame(97), Some(Instant::now()), usize::MAX).unwrap();
         queue.push_perishable(frame(96)).unwrap();
-        assert_eq!(take(&queue, 1).await, [96]);
+        assert_eq!(take(&queue, 1), [96]);
         assert_eq!((queue.take_perished(), queue.take_perished(), queue.bytes()), (1, 0, 0));
     }
 
-    #[tokio::test]
-    async fn an_empty_lane_takes_one_frame_of_any_size() {
+    #[test]
+    fn an_empty_lane_takes_one_frame_of_any_size() {
         let queue = LaneQueue::new(10);
         assert_eq!(queue.push(frame(1000)), Ok(()));
         assert_eq!(queue.push(frame(1)), Err(SendError::Full));
     }
 
-    #[tokio::test]
-    async fn a_closed_lane_is_emptied_and_a_discarded_one_is_not() {
+    #[test]
+    fn a_closed_lane_is_emptied_and_a_discarded_one_is_not() {
         let queue = LaneQueue::new(1000);
         queue.push(frame(1)).unwrap();
         queue.close();
         assert_eq!(queue.push(frame(1)), Err(SendError::NoLink));
-        assert_eq!(take(&queue, 1000).await, [1]);
-        assert!(!queue.take(1000, &mut Vec::new()).await);
+        assert_eq!(take(&queue, 1000), [1]);
+        assert_eq!(queue.take(1000, &mut Vec::new()), Taken::End);
 
         let queue = LaneQueue::new(1000);
         queue.push(frame(1)).unwrap();
         queue.discard();
-        assert!(!queue.take(1000, &mut Vec::new()).await);
+        assert_eq!(queue.take(1000, &mut Vec::new()), Taken::End);
         assert_eq!(queue.bytes(), 0);
     }
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{Connection, ConnectionError, Endpoint, TransportErrorCode};
+use quinn::{ConnectionError, EndpointConfig, TransportErrorCode};
+use crate::quic::{Connection, Endpoint};
 use rcgen::SigningKey as _;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -76,10 +77,13 @@ impl Session {
         } else {
             Ipv4Addr::UNSPECIFIED.into()
         };
-        let endpoint = Endpoint::client((any, 0).into()).map_err(failed)?;
+        let socket = std::net::UdpSocket::bind((any, 0)).map_err(failed)?;
+        let (endpoint, mut driver) =
+            Endpoint::new(socket, EndpointConfig::default(), None).map_err(failed)?;
+        tokio::spawn(async move { driver.run().await });
         let opening = async {
-            let connecting = endpoint.connect_with(config, addr, MESH_NAME).map_err(failed)?;
-            let conn = connecting.await.map_err(|error| ended(Some(error)))?;
+            let connecting = endpoint.connect(config, addr, MESH_NAME).map_err(failed)?;
+            let conn = connecting.established().await.map_err(|error| ended(Some(error)))?;
             let authorities = receive(&conn, AUTHORITIES_BYTES_MAX).await;
             let authorities = authorities.ok_or_else(|| ended(conn.close_reason()))?;
             let chain = conn.peer_identity().and_then(|it| it.downcast().ok());

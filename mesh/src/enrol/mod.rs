@@ -20,6 +20,7 @@ pub use self::client::{Session, SessionError};
 pub use self::server::Applicant;
 use crate::MeshIdentity;
 use crate::pki::{self, PkiError};
+use crate::quic::Connection;
 
 pub(crate) const ALPN: &[u8] = b"verge-enrol/1";
 
@@ -73,18 +74,15 @@ pub fn fingerprint(bytes: &[u8]) -> String {
 }
 
 /// What an applicant signs, which binds its key to this connection.
-fn challenge(conn: &quinn::Connection) -> Option<Vec<u8>> {
-    let mut secret = [0; 32];
-    conn.export_keying_material(&mut secret, b"EXPORTER-verge-enrol", b"").ok()?;
-    Some([ALPN, b"\0", &secret].concat())
+fn challenge(conn: &Connection) -> Option<Vec<u8>> {
+    Some([ALPN, b"\0", &conn.export_secret(b"EXPORTER-verge-enrol")?].concat())
 }
 
-async fn send(conn: &quinn::Connection, message: &[u8]) -> Option<()> {
-    let mut stream = conn.open_uni().await.ok()?;
-    stream.write_all(message).await.ok()?;
-    stream.finish().ok()
+async fn send(conn: &Connection, message: &[u8]) -> Option<()> {
+    conn.open_uni().await.ok()?.write_all(message).await.ok()
 }
 
-async fn receive(conn: &quinn::Connection, bytes_max: usize) -> Option<Vec<u8>> {
-    conn.accept_uni().await.ok()?.read_to_end(bytes_max).await.ok()
+async fn receive(conn: &Connection, bytes_max: usize) -> Option<Vec<u8>> {
+    let message = conn.accept_uni().await.ok()?.read_up_to(bytes_max + 1).await.ok();
+    message.filter(|message| message.len() <= bytes_max)
 }

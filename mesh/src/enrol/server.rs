@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quinn::Connection;
 use rustls::SignatureScheme;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -13,6 +12,7 @@ use tokio::time::timeout;
 use super::{challenge, receive, send};
 use crate::close::CloseCode;
 use crate::pem::version1::is_signed;
+use crate::quic::Connection;
 use crate::socket;
 
 /// Connections at once, in all and from one address. Others are closed, and try again.

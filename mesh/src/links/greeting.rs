@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::crypto::rustls::HandshakeData;
-use quinn::{Connection, ConnectionError, Incoming, ReadExactError, RecvStream, SendStream};
+use quinn::ConnectionError;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -28,6 +28,7 @@ use crate::event::LinkEvent;
 use crate::lanes::kind_name;
 use crate::peer::{self, CertifiedNode, PeerCertError};
 use crate::pki::MESH_NAME;
+use crate::quic::{Connection, Incoming, ReadError, RecvStream, SendStream};
 use crate::{LinkKind, clock, socket, tls};
 
 const GREETING_BYTES: usize = 17;
@@ -185,7 +186,7 @@ async fn meet_dialled(
     }
     let config = shared.client_config(kind);
     let (began, limit) = (Instant::now(), shared.config.timing.handshake);
-    let conn = within(limit, shared.endpoint.connect_with(config, addr, MESH_NAME)?).await??;
+    let conn = within(limit, shared.endpoint.connect(config, addr, MESH_NAME)?.established()).await??;
     let peer = certified(&conn)?;
     *found = Some(peer.node.clone());
     if let Some(expect) = expect
@@ -211,18 +212,15 @@ pub(super) async fn accept_all(shared: Arc<Shared>) {
         let from = socket::canonical(incoming.remote_address());
         if *shared.stop.borrow() || (shared.config.dev && !from.ip().is_loopback()) {
             shared.counters.refused.add(1);
-            incoming.refuse();
             continue;
         }
         let crowded = handshakes.available_permits() < HANDSHAKES_MAX / 2;
-        if crowded && incoming.may_retry() && !incoming.remote_address_validated() {
-            // `may_retry` was asked, so this does not fail.
-            let _ = incoming.retry();
+        if crowded && incoming.may_retry() {
+            incoming.retry();
             continue;
         }
         let Ok(permit) = Arc::clone(&handshakes).try_acquire_owned() else {
             shared.counters.refused.add(1);
-            incoming.refuse();
             continue;
         };
         let task = Arc::clone(&shared);
@@ -243,7 +241,7 @@ async fn accept(shared: &Arc<Shared>, incoming: Incoming, from: SocketAddr) {
 
 async fn meet_accepted(shared: &Arc<Shared>, incoming: Incoming) -> Result<(), MeetError> {
     let (began, limit) = (Instant::now(), shared.config.timing.handshake);
-    let conn = within(limit, incoming.accept()?).await??;
+    let conn = within(limit, incoming.accept()?.established()).await??;
     // The only other protocol that TLS has offered.
     if let Some(server) = shared.enrolment.get().filter(|_| kind_of(&conn).is_none()) {
         shared
@@ -298,20 +296,15 @@ async fn greet(
     own[9..].copy_from_slice(&dial_no.to_le_bytes());
     let mut send = conn.open_uni().await?;
     let lost = || MeetError::from(conn.close_reason().unwrap_or(ConnectionError::LocallyClosed));
-    send.set_priority(GREETING_PRIORITY).map_err(|_| lost())?;
+    send.set_priority(GREETING_PRIORITY);
     send.write_all(&own).await.map_err(|_| lost())?;
 
     let mut receive = conn.accept_uni().await?;
-    let mut theirs = [0; GREETING_BYTES];
-    match receive.read_exact(&mut theirs).await {
-        Ok(()) => {}
-        Err(ReadExactError::ReadError(quinn::ReadError::ConnectionLost(error))) => {
-            return Err(error.into());
-        }
-        Err(ReadExactError::FinishedEarly(_) | ReadExactError::ReadError(_)) => {
-            return Err(misgreeted(conn));
-        }
-    }
+    let theirs: [u8; GREETING_BYTES] = match receive.read_up_to(GREETING_BYTES).await {
+        Ok(bytes) => bytes.try_into().map_err(|_| misgreeted(conn))?,
+        Err(ReadError::Lost(error)) => return Err(error.into()),
+        Err(ReadError::Reset) => return Err(misgreeted(conn)),
+    };
     let [first, i0, i1, i2, i3, i4, i5, i6, i7, dial @ ..] = theirs;
     if first != GREETING_FIRST {
         return Err(misgreeted(conn));

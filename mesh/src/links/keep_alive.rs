@@ -81,7 +81,7 @@ pub(super) async fn watch(shared: Weak<Shared>, timing: Timing) {
     loop {
         sleep(step).await;
         let Some(shared) = shared.upgrade().filter(|shared| !*shared.stop.borrow()) else { return };
-        let activity = Arc::clone(&shared.socket.activity);
+        let activity = Arc::clone(&shared.endpoint.socket().activity);
         let mut rest = if activity.take() { Duration::ZERO } else { timing.keep_alive_max };
         let links = shared.table.lock().live();
         drop(shared);

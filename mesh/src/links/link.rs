@@ -5,7 +5,8 @@
 //!                     └── replaced before it was announced: neither Up nor Down ──► gone
 //! ```
 //!
-//! One task runs this sequence, so events occur in the order of its statements.
+//! One task runs this sequence, so events occur in the order of its statements. Frames do not pass it: it gives
+//! the lanes to the [writers](super::lane_writer) and [readers](super::lane_reader).
 
 use std::future::pending;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quinn::{Connection, ConnectionError, ConnectionStats, FrameStats, RecvStream};
+use quinn::{ConnectionError, ConnectionStats, FrameStats};
 use rand::RngExt;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -23,13 +24,15 @@ use verge_model::{NodeId, NodeKey};
 
 use super::greeting::{self, Greeting};
 use super::keep_alive::{Frames, Silence};
-use super::lane_io::{read_hello, read_lane, write_hello, write_lane};
-use super::{LaneInfo, LinkInfo, Shared, Signal};
+use super::events::Signal;
+use super::lane_writer::LaneWriters;
+use super::{LaneInfo, LinkInfo, Shared, hello};
 use crate::close::{self, CloseCode};
 use crate::election::Claim;
 use crate::event::{LinkEvent, SendError};
 use crate::lanes::{LANES_PER_LINK, kind_name, lanes_of};
 use crate::queue::LaneQueue;
+use crate::quic::{self, Connection, RecvStream};
 use crate::stats::LaneCounter;
 use crate::{LinkKind, clock, socket};
 
@@ -45,7 +48,7 @@ pub(super) struct Link {
     /// End of the earlier of both certificates, seconds since 1970.
     not_after: i64,
     conn: Connection,
-    queues: [LaneQueue; LANES_PER_LINK],
+    queues: Arc<[LaneQueue; LANES_PER_LINK]>,
     /// What came on each lane.
     received: [LaneCounter; LANES_PER_LINK],
     since: Instant,
@@ -99,7 +102,7 @@ impl Link {
             claim,
             not_after,
             conn,
-            queues: [LaneQueue::new(lane_bytes), LaneQueue::new(lane_bytes)],
+            queues: Arc::new([LaneQueue::new(lane_bytes), LaneQueue::new(lane_bytes)]),
             received: Default::default(),
             since: Instant::now(),
             silence: Mutex::default(),
@@ -214,7 +217,7 @@ impl Link {
 
     pub(super) fn info(&self) -> LinkInfo {
         let ConnectionStats { path: stats, udp_tx, .. } = self.conn.stats();
-        let headers = crate::meter::header_bytes(self.addr());
+        let headers = quic::header_bytes(self.addr());
         let place = |place: usize| LaneInfo {
             lane: lanes_of(self.kind)[place],
             queued_bytes: self.queues[place].bytes(),
@@ -286,10 +289,11 @@ async fn run(
     let end = if announced {
         let Greeting { send, receive } = greeting;
         let to_say = link.to_say.lock().take();
-        writers.spawn(write_hello(to_say, send));
-        for place in 0..LANES_PER_LINK {
-            writers.spawn(write_lane(Arc::clone(shared), Arc::clone(link), place));
-        }
+        writers.spawn(hello::write(to_say, send));
+        let (lanes, ended) =
+            LaneWriters::new(link.kind, Arc::clone(&link.queues), Arc::clone(&shared.counters));
+        link.conn.set_feed(Box::new(lanes));
+        writers.spawn(async { _ = ended.await });
         serve(shared, link, receive, &mut writers).await
     } else {
         unannounced_end(shared, link)
@@ -306,7 +310,7 @@ async fn run(
             peer = %link.node, kind = kind_name(link.kind), reason, "mesh link down"
         );
         let (peer, kind) = (link.node.clone(), link.kind);
-        let down = Signal::Event(LinkEvent::Down { peer, kind, reason });
+        let down = Signal::Down(LinkEvent::Down { peer, kind, reason }, Arc::clone(link));
         if matches!(end, End::Stopped) {
             // Nobody may be listening any more.
             let _ = shared.events.try_send(down);
@@ -370,37 +374,26 @@ fn unannounced_end(shared: &Shared, link: &Link) -> End {
     }
 }
 
-/// Reads lanes and datagrams until the link ends, and sees to it that nothing follows.
+/// Accepts lanes and reads datagrams until the link ends.
 async fn serve(
     shared: &Arc<Shared>,
     link: &Arc<Link>,
     hello: RecvStream,
     writers: &mut JoinSet<()>,
 ) -> End {
-    let mut readers = JoinSet::new();
     let mut keeper = JoinSet::new();
     if link.kind == LinkKind::Fast && link.claim.dialled {
         keeper.spawn(keep_bulk(Arc::clone(shared), Arc::clone(link)));
     }
-    let end = read_all(shared, link, hello, &mut readers).await;
+    let end = read_all(shared, link, hello).await;
     match end {
         End::Lost(_) => {
             link.hello.lock().take();
-            for queue in &link.queues {
-                queue.discard();
-            }
-            // What arrived before the loss still counts, unless a new connection waits for us.
-            let mut stop = shared.stop.subscribe();
-            tokio::select! {
-                () = join(&mut readers) => {}
-                () = link.reached(Stage::Replaced) => {}
-                _ = stop.wait_for(|stop| *stop) => {}
-            }
+            link.queues.iter().for_each(LaneQueue::discard);
         }
         End::Replaced => {}
         End::Stopped => drain(link, writers, shared.config.timing.shutdown).await,
     }
-    readers.shutdown().await;
     end
 }
 
@@ -408,18 +401,17 @@ async fn read_all(
     shared: &Arc<Shared>,
     link: &Arc<Link>,
     hello: RecvStream,
-    readers: &mut JoinSet<()>,
 ) -> End {
     let mut stop = shared.stop.subscribe();
     let (mut reading_hello, mut greeted, mut datagrams) = (true, false, true);
     let mut streams = 0;
-    let hello = read_hello(shared, link, hello);
+    let hello = hello::read(shared, link, hello);
     let expired = expired(link.not_after);
     tokio::pin!(hello, expired);
     loop {
         tokio::select! {
             () = link.reached(Stage::Replaced) => return End::Replaced,
-            _ = stop.wait_for(|stop| *stop) => return End::Stopped,
+            () = async { _ = stop.wait_for(|stop| *stop).await } => return End::Stopped,
             () = &mut expired => {
                 link.close(CloseCode::Expired, "a certificate of this link has expired");
                 return End::Lost(link.reason_of(&ConnectionError::LocallyClosed));
@@ -434,7 +426,7 @@ async fn read_all(
             stream = link.conn.accept_uni(), if greeted => match stream {
                 Ok(stream) if streams < LANES_PER_LINK => {
                     streams += 1;
-                    readers.spawn(read_lane(Arc::clone(shared), Arc::clone(link), stream));
+                    send_unless_stopped(shared, Signal::Lane(stream, Arc::clone(link))).await;
                 }
                 Ok(_) => link.close(CloseCode::Protocol, "too many streams"),
                 Err(error) => return End::Lost(link.reason_of(&error)),
@@ -464,16 +456,11 @@ async fn read_all(
 async fn drain(link: &Link, writers: &mut JoinSet<()>, limit: Duration) {
     // A hello that was not said by now never is.
     link.hello.lock().take();
-    for queue in &link.queues {
-        queue.close();
-    }
-    if timeout(limit, join(writers)).await.is_err() {
+    link.queues.iter().for_each(LaneQueue::close);
+    link.conn.schedule();
+    if timeout(limit, async { while writers.join_next().await.is_some() {} }).await.is_err() {
         tracing::debug!(peer = %link.node, kind = kind_name(link.kind), "streams were not flushed");
     }
-}
-
-async fn join(tasks: &mut JoinSet<()>) {
-    while tasks.join_next().await.is_some() {}
 }
 
 async fn send_unless_stopped(shared: &Shared, signal: Signal) {

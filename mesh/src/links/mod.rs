@@ -1,8 +1,11 @@
 //! A node's links: its commands, its events and the link table.
 
+mod events;
 mod greeting;
+mod hello;
 mod keep_alive;
-mod lane_io;
+mod lane_reader;
+mod lane_writer;
 mod link;
 mod renew;
 mod table;
@@ -15,11 +18,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{Endpoint, EndpointConfig, Runtime as _, SendDatagramError, TokioRuntime};
+use quinn_proto::{EndpointConfig, SendDatagramError};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use verge_model::{NodeId, NodeKey};
 
+use self::events::Signal;
+pub use self::events::{LinkEvents, LinkLoop, Wanted};
 use self::link::Link;
 use self::renew::Current;
 pub use self::renew::IdentitySource;
@@ -30,7 +35,7 @@ use crate::config::{DIALS_MAX, FRAME_BYTES_MAX, LinksConfig};
 use crate::event::{BindError, DatagramError, LinkEvent, SendError};
 use crate::identity::MeshIdentity;
 use crate::lanes::place_of;
-use crate::meter::{MeteredSocket, Traffic};
+use crate::quic::{Driver, Endpoint, Traffic};
 use crate::stats::{Counters, LaneCount, LinkStats};
 use crate::{Lane, LinkKind, socket, tls};
 
@@ -48,18 +53,6 @@ const DATAGRAMS_MAX: usize = 1_024;
 #[derive(Clone)]
 pub struct Links {
     shared: Arc<Shared>,
-}
-
-/// The events of a node's links.
-///
-/// Taking [`LinkEvent::Up`] is what opens a link for sending: when a connection is replaced, nothing
-/// that was meant for the old one can slip onto the new one.
-pub struct LinkEvents {
-    receiver: mpsc::Receiver<Signal>,
-    /// They pass all else: who is slow to take frames is not dead.
-    datagrams: mpsc::Receiver<LinkEvent>,
-    /// The last one taken was a [`LinkEvent::Down`].
-    after_down: bool,
 }
 
 /// A link, for the operator.
@@ -106,25 +99,17 @@ pub struct LaneInfo {
     pub received: LaneCount,
 }
 
-/// What tasks tell [`LinkEvents`].
-enum Signal {
-    Event(LinkEvent),
-    Up(LinkEvent, Arc<Link>),
-    Hello(LinkEvent, Arc<Link>),
-}
-
 /// What all tasks of the link layer share.
 struct Shared {
     config: LinksConfig,
     endpoint: Endpoint,
-    socket: Arc<MeteredSocket>,
     /// The identity that new connections are made with.
     current: RwLock<Arc<Current>>,
     /// Tells this process from others of the same node id.
     instance: u64,
     events: mpsc::Sender<Signal>,
     datagrams: mpsc::Sender<LinkEvent>,
-    counters: Counters,
+    counters: Arc<Counters>,
     runtime: Handle,
     /// True from the start of the shutdown.
     stop: watch::Sender<bool>,
@@ -147,6 +132,22 @@ impl Links {
     /// There is no tokio runtime, the address cannot be listened on, or it is not loopback in
     /// development.
     pub fn bind(config: LinksConfig) -> Result<(Self, LinkEvents), BindError> {
+        let (links, events, mut driver) = Self::listen(config)?;
+        links.shared.runtime.spawn(async move { driver.run().await });
+        Ok((links, events))
+    }
+
+    /// As [`bind`](Self::bind), for a loop that does the links' I/O itself, also during the shutdown.
+    ///
+    /// # Errors
+    /// As `bind`.
+    #[doc(hidden)]
+    pub fn bind_for_loop(config: LinksConfig) -> Result<(Self, LinkLoop), BindError> {
+        let (links, events, driver) = Self::listen(config)?;
+        Ok((links, LinkLoop::new(events, driver)))
+    }
+
+    fn listen(config: LinksConfig) -> Result<(Self, LinkEvents, Driver), BindError> {
         let runtime = Handle::try_current().map_err(|_| BindError::NoRuntime)?;
         let addr = config.listen;
         if config.dev && !addr.ip().is_loopback() {
@@ -155,15 +156,9 @@ impl Links {
         let listen = |source| BindError::Listen { addr, source };
         let mut endpoint = EndpointConfig::default();
         endpoint.min_reset_interval(RESET_INTERVAL);
-        let socket = socket::bind(addr).and_then(|it| TokioRuntime.wrap_udp_socket(it));
-        let socket = Arc::new(MeteredSocket::new(socket.map_err(listen)?));
-        let endpoint = Endpoint::new_with_abstract_socket(
-            endpoint,
-            Some(server_config(&config, &config.identity, false)?),
-            Arc::<MeteredSocket>::clone(&socket),
-            Arc::new(TokioRuntime),
-        )
-        .map_err(listen)?;
+        let socket = socket::bind(addr).map_err(listen)?;
+        let server = server_config(&config, &config.identity, false)?;
+        let (endpoint, driver) = Endpoint::new(socket, endpoint, Some(server)).map_err(listen)?;
         let (events, receiver) = mpsc::channel(config.queues.events.max(1));
         let (datagrams, passing) = mpsc::channel(DATAGRAMS_MAX);
         let shared = Arc::new(Shared {
@@ -171,11 +166,10 @@ impl Links {
             dials: Turns::new(config.dials_at_once),
             config,
             endpoint,
-            socket,
             instance: rand::random(),
             events,
             datagrams,
-            counters: Counters::default(),
+            counters: Arc::default(),
             runtime,
             stop: watch::Sender::new(false),
             admissions: watch::Sender::new(()),
@@ -185,7 +179,8 @@ impl Links {
         });
         shared.runtime.spawn(greeting::accept_all(Arc::clone(&shared)));
         shared.runtime.spawn(keep_alive::watch(Arc::downgrade(&shared), shared.config.timing));
-        Ok((Self { shared }, LinkEvents { receiver, datagrams: passing, after_down: false }))
+        let events = LinkEvents::new(receiver, passing, Arc::clone(&shared.counters));
+        Ok((Self { shared }, events, driver))
     }
 
     /// Dials a fast link, and its bulk link once it is up; a lost bulk link is dialled again for as
@@ -241,7 +236,7 @@ impl Links {
         }
         let (kind, place) = place_of(lane);
         let link = self.shared.open_link(peer, kind).ok_or(SendError::NoLink)?;
-        let sent = link.queue(place).push(bytes);
+        let sent = link.queue(place).push(bytes).inspect(|()| link.conn().schedule());
         if sent == Err(SendError::Full) {
             self.shared.counters.frames_full.add(1);
         }
@@ -264,7 +259,7 @@ impl Links {
         }
         let (kind, place) = place_of(lane);
         let link = self.shared.open_link(peer, kind).ok_or(SendError::NoLink)?;
-        link.queue(place).push_perishable(bytes)
+        link.queue(place).push_perishable(bytes).inspect(|()| link.conn().schedule())
     }
 
     /// How many frames perished on a lane to a peer since this was last asked.
@@ -306,7 +301,8 @@ impl Links {
             Err(SendDatagramError::UnsupportedByPeer | SendDatagramError::Disabled) => {
                 Err(DatagramError::TooLarge(0))
             }
-            Err(SendDatagramError::ConnectionLost(_)) => Err(DatagramError::NoLink),
+            // The oldest gives way instead.
+            Err(SendDatagramError::Blocked(_)) => Ok(()),
         }
     }
 
@@ -329,7 +325,7 @@ impl Links {
     /// The address that is listened on.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
-        self.shared.endpoint.local_addr().unwrap_or(self.shared.config.listen)
+        self.shared.endpoint.socket().local_addr()
     }
 
     /// The round trip to a peer as estimated now, over its fast link.
@@ -355,7 +351,7 @@ impl Links {
     #[doc(hidden)]
     #[must_use]
     pub fn traffic(&self) -> Traffic {
-        self.shared.socket.traffic()
+        self.shared.endpoint.socket().traffic()
     }
 
     /// Probes a link only when it has been silent for `period`, or when data is unanswered.
@@ -389,48 +385,6 @@ impl Links {
         let _ = tokio::time::timeout(limit, running.wait_for(|links| *links == 0)).await;
         shared.endpoint.close(CloseCode::Shutdown.varint(), b"the node shuts down");
         let _ = tokio::time::timeout(CLOSE_WAIT, shared.endpoint.wait_idle()).await;
-    }
-}
-
-impl LinkEvents {
-    /// The next event. Cancelling it loses none.
-    pub async fn recv(&mut self) -> Option<LinkEvent> {
-        let signal = tokio::select! {
-            signal = self.receiver.recv() => signal?,
-            Some(datagram) = self.datagrams.recv() => Signal::Event(datagram),
-        };
-        Some(self.take(signal))
-    }
-
-    /// The next [`LinkEvent::Datagram`], for a node that can take nothing else now. Cancelling it loses none.
-    pub async fn recv_datagram(&mut self) -> Option<LinkEvent> {
-        self.datagrams.recv().await
-    }
-
-    /// The next event, if one is there that may be handled together with those before it. Once after a
-    /// [`LinkEvent::Down`] there is none: what they caused is sent first, and so not on the next link.
-    pub fn try_recv(&mut self) -> Option<LinkEvent> {
-        if std::mem::take(&mut self.after_down) {
-            return None;
-        }
-        let datagram = self.datagrams.try_recv().map(Signal::Event);
-        let signal = datagram.or_else(|_| self.receiver.try_recv()).ok()?;
-        Some(self.take(signal))
-    }
-
-    fn take(&mut self, signal: Signal) -> LinkEvent {
-        self.after_down = matches!(signal, Signal::Event(LinkEvent::Down { .. }));
-        match signal {
-            Signal::Event(event) => event,
-            Signal::Up(event, link) => {
-                link.open();
-                event
-            }
-            Signal::Hello(event, link) => {
-                link.hear();
-                event
-            }
-        }
     }
 }
 

@@ -12,7 +12,6 @@
 
 use std::sync::Arc;
 
-use quinn::Connection;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::{Links, client_config, server_config};
@@ -21,6 +20,7 @@ use crate::close::CloseCode;
 use crate::config::LinksConfig;
 use crate::identity::{IdentityError, MeshIdentity};
 use crate::pem::expiry::{self, Expiry, ExpirySource};
+use crate::quic::Connection;
 use crate::revocation::Revocation;
 
 /// An identity, and how it dials.
@@ -61,7 +61,7 @@ impl Links {
         shared.enrolment.get_or_init(|| server);
         // The identity has made such a configuration before.
         if let Ok(server) = server_config(&shared.config, &shared.current().identity, true) {
-            shared.endpoint.set_server_config(Some(server));
+            shared.endpoint.set_server_config(server);
         }
         applicants
     }
@@ -147,7 +147,7 @@ impl Links {
         let current = Arc::new(Current::new(&shared.config, identity).map_err(refused)?);
         expiry::warn(&current.identity.expiries);
         *shared.current.write() = Arc::clone(&current);
-        shared.endpoint.set_server_config(Some(server));
+        shared.endpoint.set_server_config(server);
         Ok(self.close_untrusted())
     }
 }

@@ -21,7 +21,7 @@ use verge_broker_core::hub::{Hub, HubOutput};
 use verge_broker_core::internal::HubAction;
 use verge_broker_core::shard::api::Ticket;
 use verge_broker_core::shared::NodeShared;
-use verge_mesh::{LinkEvent, LinkEvents, LinkKind, LinkStats, Links};
+use verge_mesh::{LinkEvent, LinkKind, LinkLoop, LinkStats, Links, Wanted};
 use verge_mesh_proto::Addresses;
 use verge_mesh_proto::membership::TWINS;
 use verge_model::{ClientKey, Millis, NodeId, NodeKey, Now, Role};
@@ -59,8 +59,8 @@ const VIEW_REST_A_MEMBER: Duration = Duration::from_millis(5);
 /// How soon what was refused (a full mailbox, a full writer) is tried again.
 const RETRY: Duration = Duration::from_millis(1);
 
-/// For how long mail is taken without a pause. Links are tasks of this thread, and stand still meanwhile; in a
-/// pause each sends some packets, however much waits.
+/// For how long mail is taken without a pause. Links stand still meanwhile; in a pause they send and receive
+/// some packets, however much waits.
 const MAIL_RUN_MAX: Duration = Duration::from_millis(1);
 
 /// Pieces of mail from one look at the clock to the next.
@@ -70,7 +70,7 @@ const MAIL_A_LOOK: usize = 32;
 pub(super) struct Parts {
     pub(super) hub: Hub,
     pub(super) shared: Arc<NodeShared>,
-    pub(super) links: Option<(Links, LinkEvents)>,
+    pub(super) links: Option<(Links, LinkLoop)>,
     pub(super) names: NameWatch,
     pub(super) clock: Clock,
     pub(super) writer: WriterHandle,
@@ -87,7 +87,7 @@ pub(super) struct Driver {
     hub: Hub,
     shared: Arc<NodeShared>,
     links: Option<Links>,
-    events: Option<LinkEvents>,
+    events: Option<LinkLoop>,
     names: NameWatch,
     clock: Clock,
     writer: WriterHandle,
@@ -129,7 +129,7 @@ struct Commit {
 enum Woken {
     Addresses(Addresses),
     Mail,
-    Link(Option<LinkEvent>),
+    Link(LinkEvent),
     Rows(RowsRead),
     Time,
 }
@@ -204,8 +204,11 @@ impl Driver {
         let now = self.clock.now();
         self.hub.leave(now);
         self.turn();
-        if let Some(links) = self.links.take() {
-            links.shutdown().await;
+        if let Some((links, mut events)) = self.links.take().zip(self.events.take()) {
+            tokio::select! {
+                () = links.shutdown() => {}
+                _ = events.recv(Wanted::Nothing) => {}
+            }
         }
     }
 
@@ -215,7 +218,7 @@ impl Driver {
         if timer.deadline() != due {
             timer.as_mut().reset(due);
         }
-        let (now, blocked) = (self.clock.now().mono, self.to_shards.is_full());
+        let now = self.clock.now().mono;
         let mut gives_way = self.mail_since.take_if(|since| now > *since + MAIL_RUN_MAX).is_some();
         if gives_way {
             tokio::task::yield_now().await;
@@ -235,11 +238,14 @@ impl Driver {
             *since = (!is_empty).then(|| since.unwrap_or(now));
             if is_empty { Poll::Pending } else { Poll::Ready(()) }
         });
-        let events = self.events.as_mut().filter(|_| !self.to_shards.is_stuck());
+        let wanted = match (self.to_shards.is_stuck(), self.to_shards.is_full()) {
+            (true, _) => Wanted::Nothing,
+            (false, true) => Wanted::Datagrams,
+            (false, false) => Wanted::All,
+        };
         let event = async {
-            match events {
-                Some(events) if blocked => events.recv_datagram().await,
-                Some(events) => events.recv().await,
+            match &mut self.events {
+                Some(events) => events.recv(wanted).await,
                 None => pending().await,
             }
         };
@@ -264,12 +270,11 @@ impl Driver {
                 self.view_is_old();
             }
             Woken::Mail => self.take_mail(now),
-            Woken::Link(None) => self.events = None,
-            Woken::Link(Some(event)) if self.to_shards.is_full() => self.handle_event(event, now),
-            Woken::Link(Some(event)) => {
+            Woken::Link(event) if self.to_shards.is_full() => self.handle_event(event, now),
+            Woken::Link(event) => {
                 self.handle_event(event, now);
                 for _ in 1..EVENTS_MAX {
-                    let next = self.events.as_mut().and_then(LinkEvents::try_recv);
+                    let next = self.events.as_mut().and_then(LinkLoop::try_recv);
                     let Some(event) = next else { break };
                     self.handle_event(event, now);
                 }

@@ -162,7 +162,7 @@ fn begin(
     names: Option<MeshSection>,
     sinks: Sinks,
 ) -> Result<(Driver, Option<Links>), MeshError> {
-    let links = setup.links.map(Links::bind).transpose()?;
+    let links = setup.links.map(Links::bind_for_loop).transpose()?;
     let commands = links.as_ref().map(|(links, _)| links.clone());
     let addr = commands.as_ref().map(Links::local_addr);
     let (uplink, rows) = Uplink::new(setup.uplink, Arc::clone(&setup.store))?;

@@ -121,7 +121,6 @@ async fn security_a_peer_that_breaks_the_rules_of_lanes_is_cut_off() {
         for bytes in streams {
             let mut stream = fast.conn().open_uni().await.unwrap();
             stream.write_all(bytes).await.unwrap();
-            stream.finish().unwrap();
         }
         let down = b.next().await;
         assert!(
@@ -146,7 +145,7 @@ async fn security_a_dialler_that_does_not_greet_gets_no_link() {
     let shared = &a.links.shared;
     let connect = || {
         let config = shared.client_config(LinkKind::Fast);
-        shared.endpoint.connect_with(config, b.addr(), pki::MESH_NAME).unwrap()
+        shared.endpoint.connect(config, b.addr(), pki::MESH_NAME).unwrap().established()
     };
     let silent = connect().await.unwrap();
     silent.closed().await;

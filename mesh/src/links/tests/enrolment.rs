@@ -15,8 +15,9 @@ async fn security_an_applicant_has_a_small_window_and_no_datagrams() {
     let session = Session::open(issuer.addr()).await.unwrap();
     let _request = session.conn.open_uni().await.unwrap();
     let (mut unread, mut sent) = (session.conn.open_uni().await.unwrap(), 0);
-    while let Ok(bytes) = timeout(Duration::from_millis(300), unread.write(&[0; 4_096])).await {
-        sent += bytes.unwrap();
+    while let Ok(written) = timeout(Duration::from_millis(300), unread.write_all(&[0])).await {
+        written.unwrap();
+        sent += 1;
     }
     assert_eq!(sent, 64 << 10);
 

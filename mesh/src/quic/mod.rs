@@ -1,0 +1,31 @@
+//! QUIC on one UDP socket, with `quinn-proto`.
+//!
+//! `quinn` has a task for the socket and one for each connection, with channels between them. Here one
+//! [`Driver`] does all I/O, and whoever owns it decides when. A node's hub reads a frame in the poll that
+//! received its packet, and its answer shares a packet with QUIC's acknowledgement.
+//!
+//! Locks are taken in this order: the endpoint, a connection, the [`Schedule`].
+
+mod connection;
+mod driver;
+mod endpoint;
+mod schedule;
+mod socket;
+mod stream;
+mod timers;
+
+pub(crate) use self::connection::{Connection, Feed, Fed};
+pub(crate) use self::driver::Driver;
+pub(crate) use self::endpoint::{Endpoint, Incoming};
+pub(crate) use self::schedule::Schedule;
+pub use self::socket::Traffic;
+pub(crate) use self::socket::header_bytes;
+pub(crate) use self::stream::{ReadError, RecvStream, SendStream};
+
+/// The runtime's clock, which the timers follow.
+fn now() -> std::time::Instant {
+    tokio::time::Instant::now().into_std()
+}
+
+#[cfg(test)]
+mod tests;
