@@ -13,8 +13,9 @@ use verge_storage::Batch;
 use crate::crdt::routes::Speaks;
 use crate::leaves::Routing;
 use crate::output::{Lane, LinkKind, Output, Ticket};
+use crate::packing::Packing;
 use crate::relay_proof::Protection;
-use crate::wire::{Frame, LinkFrame, Relayed, Routed, Word, may_be_routed};
+use crate::wire::{Forward, Frame, LinkFrame, Relayed, Routed, Word, may_be_routed};
 
 /// Most commits whose frames wait; beyond it the oldest frames are given up, and the peers ask again.
 const COMMITS_AWAITED_MAX: usize = 65_536;
@@ -64,6 +65,7 @@ pub(crate) struct Effects {
     /// Those of them that lead by way of another node.
     ways: BTreeMap<(NodeKey, LinkKind), Way>,
     pub(crate) routing: Routing,
+    pub(crate) packing: Packing,
     own: NodeKey,
     /// Writes of this turn.
     pub(crate) batch: Batch,
@@ -121,6 +123,7 @@ impl Effects {
         {
             self.relay(way.via, peer, way.link, Word::Gone(kind), Bytes::new());
         }
+        self.packing.link_down(peer, kind);
         let links = self.links.entry(peer).or_default();
         links[kind as usize] = state;
         if *links == [LinkState::Down; 2] {
@@ -201,7 +204,11 @@ impl Effects {
     /// Sends a frame; `false`: it cannot get there.
     pub(crate) fn send(&mut self, peer: NodeKey, lane: Lane, frame: &Frame) -> bool {
         if self.established(peer, lane.link()) {
-            self.post(peer, lane, frame.encode());
+            let mut bytes = frame.encode();
+            if let Frame::Forward(Forward { record, .. }) | Frame::Transient(record) = frame {
+                bytes = self.packing.pack(peer, lane, bytes, record);
+            }
+            self.post(peer, lane, bytes);
             return true;
         }
         self.routing.next_hop(peer).is_some() && self.route(peer, Bytes::new(), frame.encode())

@@ -32,6 +32,7 @@ pub mod handover;
 pub mod internal;
 pub mod membership;
 pub mod output;
+mod packing;
 pub mod regions;
 pub mod relay_proof;
 pub mod settings;

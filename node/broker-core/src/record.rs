@@ -1,5 +1,6 @@
 //! Converts between the broker's types and the records that are stored and forwarded.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
@@ -210,6 +211,13 @@ pub struct ForwardRecord {
     pub routes: Option<RouteHead>,
 }
 
+/// Fields of an encoded [`ForwardRecord`].
+struct Parts<'a> {
+    publisher: &'a [u8],
+    topic: &'a [u8],
+    trailer: &'a [u8],
+}
+
 /// Names the extent among what stands behind a forwarded message.
 const EXTENT: u8 = 1;
 
@@ -306,26 +314,31 @@ impl ForwardRecord {
 
     /// The tagged fields that follow a record's message.
     pub(crate) fn trailer_of(bytes: &[u8]) -> &[u8] {
-        Self::split(bytes).map_or(&[], |(_, trailer)| trailer)
+        Self::split(bytes).map_or(&[], |parts| parts.trailer)
     }
 
     fn peek_at(bytes: &[u8], wanted: u8) -> Option<(&[u8], Option<&[u8]>)> {
-        let (publisher, rest) = Self::split(bytes)?;
+        let Parts { publisher, trailer: rest, .. } = Self::split(bytes)?;
         let found = trailer::fields(rest).find(|field| field.tag == wanted);
         Some((publisher, found.map(|field| field.value)))
     }
 
-    /// A record's publisher and trailer.
-    fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    /// A name for the publisher and topic of a record's message.
+    pub(crate) fn flow_of(bytes: &[u8]) -> Option<u64> {
+        let Parts { publisher, topic, .. } = Self::split(bytes)?;
+        Some(BuildHasherDefault::<DefaultHasher>::new().hash_one((publisher, topic)))
+    }
+
+    fn split(bytes: &[u8]) -> Option<Parts<'_>> {
         // The fields of `ForwardTargets`, and those of `MessageRecord` before and after the publisher.
         type Before<'a> = (bool, Vec<&'a [u8]>, MessageId);
         type After<'a> = (Hlc, Option<UnixMillis>, &'a [u8], u8, bool, Class, &'a [u8], &'a [u8]);
         let ([Self::VERSION, body @ ..] | [Self::VERSION_PASSED_ON, _, body @ ..]) = bytes else {
             return None;
         };
-        let ((_, publisher, _), rest) =
+        let ((_, publisher, (_, _, topic, ..)), trailer) =
             postcard::take_from_bytes::<(Before<'_>, &[u8], After<'_>)>(body).ok()?;
-        Some((publisher, rest))
+        Some(Parts { publisher, topic, trailer })
     }
 
     fn decode_body(body: &[u8]) -> Result<Self, BadRecord> {

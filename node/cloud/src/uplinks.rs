@@ -12,7 +12,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
 use verge_config::sections::LakeSection;
 use verge_lake::commit::{Answer, Request, SinkHandle};
 use verge_lake::tables::Tables;
-use verge_mesh_proto::Output;
+use verge_mesh_proto::{LinkKind, Output};
 use verge_mesh_proto::uplink::{
     DEFAULT_STREAM_NAME, Frame, OFFER_RETRY, Receiver, ReceiverConfig, ReceiverOutput, StreamKey,
     StreamStatus, is_stream_name,
@@ -20,6 +20,7 @@ use verge_mesh_proto::uplink::{
 use verge_model::{Incarnation, Millis, NodeKey};
 use verge_runtime::clock::Clock;
 use verge_service::admin::remote::Inbox;
+use verge_service::mesh::uplink_history::Unpacker;
 
 use crate::leases::{self, Gate, Held};
 use crate::member::{Member, MemberError, MemberEvent};
@@ -50,6 +51,7 @@ pub enum UplinksError {
 pub struct Uplinks {
     member: Member,
     receiver: Receiver,
+    unpackers: BTreeMap<NodeKey, Unpacker>,
     sink: SinkHandle,
     clock: Clock,
     node: NodeView,
@@ -86,6 +88,7 @@ impl Uplinks {
         let this = Self {
             member,
             receiver,
+            unpackers: BTreeMap::new(),
             sink,
             clock,
             node,
@@ -204,6 +207,13 @@ impl Uplinks {
         }
     }
 
+    fn on_unpacked(&mut self, from: NodeKey, bytes: Bytes) {
+        if self.open && !self.sinks.as_ref().is_some_and(|sinks| sinks.take(from, &bytes)) {
+            let screened = crate::origin_check::screened(self.member.core().grants(), from, bytes);
+            self.on_frame(from, &screened);
+        }
+    }
+
     /// A standby asks for no rows. It acknowledges those that the table has, so that nodes which wait
     /// for every process can delete them.
     fn on_frame(&mut self, from: NodeKey, bytes: &Bytes) {
@@ -234,6 +244,10 @@ impl Uplinks {
     fn on_event(&mut self, event: MemberEvent) -> Result<(), UplinksError> {
         match event {
             MemberEvent::Core(output) => self.on_output(*output),
+            MemberEvent::Unlinked { peer, kind: LinkKind::Bulk } => {
+                self.unpackers.remove(&peer.key());
+                Ok(())
+            }
             // A node that has a new link offers its logs.
             MemberEvent::Linked { .. } | MemberEvent::Unlinked { .. } => Ok(()),
         }
@@ -241,14 +255,10 @@ impl Uplinks {
 
     fn on_output(&mut self, output: Output) -> Result<(), UplinksError> {
         match output {
-            Output::Uplink { from, bytes } => {
-                if self.open && !self.sinks.as_ref().is_some_and(|sinks| sinks.take(from, &bytes)) {
-                    self.on_frame(
-                        from,
-                        &crate::origin_check::screened(self.member.core().grants(), from, bytes),
-                    );
-                }
-            }
+            Output::Uplink { from, bytes } => match self.unpackers.entry(from).or_default().unpack(bytes) {
+                Ok(bytes) => self.on_unpacked(from, bytes),
+                Err(error) => tracing::warn!(node = %from, %error, "uplink frame skipped"),
+            },
             Output::Admin { from, bytes } => {
                 if let Some(((inbox, _), info)) =
                     self.admin.as_ref().zip(self.member.core().info(from))

@@ -4,3 +4,5 @@
 pub mod leaves;
 pub mod links;
 pub mod names;
+#[doc(hidden)]
+pub mod uplink_history;

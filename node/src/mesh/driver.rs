@@ -388,6 +388,9 @@ impl Driver {
         let role = self.hub.core().info(key).map(|info| info.role);
         if kind == LinkKind::Bulk && role == Some(Role::Cloud) {
             self.uplink.set_principals(key, self.hub.core().knows_principals(key));
+            if self.hub.core().reads_packed(key) {
+                self.uplink.pack_for(key);
+            }
             self.uplink.handle_link_up(key, now);
         }
     }

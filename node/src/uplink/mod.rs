@@ -3,6 +3,7 @@
 //! [`Outlets`](verge_mesh_proto::uplink::Outlets) holds the protocol logic. This module reads rows, compresses them on a thread that
 //! may block, and waits briefly to fill batches when rows arrive slowly.
 
+mod packing;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ use verge_storage::outbox_runs::Runs;
 use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::{Batch, LogKey, Store, StoreError};
 
+use self::packing::{Job, Packing};
 use self::stream::Stream;
 
 /// zstd's level: above it, time grows faster than the batch shrinks.
@@ -45,7 +47,15 @@ pub enum UplinkOutput {
 }
 
 /// Rows that were read for a peer.
-pub struct RowsRead {
+pub struct RowsRead(Done);
+
+/// What a thread that may block has done.
+enum Done {
+    Read(Read),
+    Packed(Job),
+}
+
+struct Read {
     stream: u16,
     peer: NodeKey,
     /// The first row of the run that was read.
@@ -62,6 +72,9 @@ pub struct Uplink {
     peers: BTreeMap<NodeKey, bool>,
     /// Those that take the principal with a row's ClientId.
     with_principals: BTreeSet<NodeKey>,
+    packing: Packing,
+    /// The time of the latest input, for the history.
+    now: Millis,
     runs: Runs,
     section: UplinkSection,
     store: Arc<dyn Store>,
@@ -78,9 +91,9 @@ impl Uplink {
         store: Arc<dyn Store>,
     ) -> Result<(Self, mpsc::Receiver<RowsRead>), StoreError> {
         let (read, rows) = mpsc::channel(READS_MAX);
-        let (streams, peers, with_principals) = <_>::default();
+        let (streams, peers, with_principals, packing, now) = <_>::default();
         let runs = Runs::load(&*store)?;
-        let mut this = Self { streams, peers, with_principals, runs, section, store, read };
+        let mut this = Self { streams, peers, with_principals, packing, now, runs, section, store, read };
         this.open(UPLINK_STREAM)?;
         for log in this.store.logs()? {
             if let LogKey::Outbox { stream } = log {
@@ -119,8 +132,15 @@ impl Uplink {
         };
     }
 
+    /// Packs the batches on the link that is about to be up.
+    pub(crate) fn pack_for(&mut self, peer: NodeKey) {
+        self.packing.link_down(peer);
+        self.packing.link_up(peer);
+    }
+
     /// The bulk link to a node is gone.
     pub fn handle_link_down(&mut self, peer: NodeKey) {
+        self.packing.link_down(peer);
         self.peers.entry(peer).and_modify(|is_linked| *is_linked = false);
         self.all().for_each(|stream| stream.handle_link_down(peer));
     }
@@ -169,6 +189,11 @@ impl Uplink {
 
     /// Rows that were asked for were read.
     pub fn handle_rows(&mut self, read: RowsRead, now: Now) {
+        self.now = now.mono;
+        let read = match read {
+            RowsRead(Done::Read(read)) => read,
+            RowsRead(Done::Packed(job)) => return self.packing.handle_done(job),
+        };
         if let Some(Some(stream)) = self.streams.get_mut(&read.stream) {
             stream.handle_rows((read.peer, read.run, read.from), read.rows, now);
         }
@@ -198,13 +223,17 @@ impl Uplink {
     /// What to do next. Reading begins by itself; its result comes through the receiver.
     pub fn poll_output(&mut self) -> Option<UplinkOutput> {
         loop {
+            if let Some((peer, frame)) = self.packing.poll_frame() {
+                return Some(UplinkOutput::Send { peer, frame });
+            }
             let mut streams = self.streams.iter_mut();
-            let (stream, (output, run)) =
-                streams.find_map(|(number, it)| Some((*number, it.as_mut()?.poll_output()?)))?;
+            let next = streams.find_map(|(number, it)| Some((*number, it.as_mut()?.poll_output()?)));
+            let Some((stream, (output, run))) = next else {
+                self.begin_packing();
+                return None;
+            };
             match output {
-                SenderOutput::Send { peer, frame } => {
-                    return Some(UplinkOutput::Send { peer, frame });
-                }
+                SenderOutput::Send { peer, frame } => self.packing.push(peer, frame),
                 SenderOutput::Read { peer, from, rows_max, bytes_max } => {
                     let rows_max = rows_max.min(self.section.batch_rows_max);
                     let bytes_max = bytes_max.min(self.section.batch_bytes_max);
@@ -261,6 +290,16 @@ impl Uplink {
         Ok(())
     }
 
+    fn begin_packing(&mut self) {
+        while let Some(job) = self.packing.poll_job() {
+            let (done, now) = (self.read.clone(), self.now);
+            tokio::task::spawn_blocking(move || {
+                // The receiver is gone only when the node goes down.
+                let _ = done.blocking_send(RowsRead(Done::Packed(job.run(now))));
+            });
+        }
+    }
+
     fn begin_read(
         &self,
         (stream, peer): (u16, NodeKey),
@@ -287,7 +326,7 @@ impl Uplink {
                 }
             };
             // The receiver is gone only when the node goes down.
-            let _ = done.blocking_send(RowsRead { stream, peer, run, from, rows });
+            let _ = done.blocking_send(RowsRead(Done::Read(Read { stream, peer, run, from, rows })));
         });
     }
 }

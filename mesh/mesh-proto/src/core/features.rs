@@ -4,7 +4,8 @@ use verge_model::NodeKey;
 
 use super::MeshCore;
 use crate::NodeInfo;
-use crate::wire::Features;
+use crate::packing::FlowOf;
+use crate::wire::{Features, Mode};
 
 impl MeshCore {
     /// Tells peers that sessions from before realms may exist. Call it before the first link is up.
@@ -31,6 +32,19 @@ impl MeshCore {
     #[must_use]
     pub fn knows_principals(&self, peer: NodeKey) -> bool {
         self.peer_features.get(&peer).is_some_and(|it| it.has(Features::PRINCIPALS))
+    }
+
+    /// Whether a peer's release reads packed messages and bundled batches. It is the first that has leaves.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reads_packed(&self, peer: NodeKey) -> bool {
+        self.peer_features.get(&peer).is_some_and(|it| it.mode() != Mode::Unaware)
+    }
+
+    /// Compresses messages on the links of units from now on.
+    #[doc(hidden)]
+    pub fn pack_messages(&mut self, flow_of: FlowOf) {
+        self.fx.packing.flow_of = Some(flow_of);
     }
 
     pub(super) fn note_features(&mut self, peer: &NodeInfo, features: Features) {

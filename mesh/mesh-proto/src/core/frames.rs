@@ -21,6 +21,10 @@ impl MeshCore {
         self.starts.confirm(peer, &mut self.fx.batch);
         self.receivers.tell_time(now.mono);
         self.note_time(now);
+        let frame = match self.fx.packing.unpack(peer, lane, frame) {
+            Ok(frame) => frame,
+            Err(error) => return self.violate(peer, &error.to_string(), now),
+        };
         let taken = match LinkFrame::decode(frame) {
             Ok(Some(LinkFrame::Released(frame))) => self.take(peer, frame, now),
             Ok(Some(LinkFrame::WallClock(body))) => {

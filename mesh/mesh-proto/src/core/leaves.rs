@@ -100,6 +100,7 @@ fn worse(one: Report, other: Report) -> Report {
 
 impl MeshCore {
     pub(super) fn note_time(&mut self, now: Now) {
+        self.fx.packing.now = now.mono;
         if let Some(leaves) = &mut self.leaves {
             leaves.now = now;
         }

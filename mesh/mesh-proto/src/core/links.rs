@@ -214,6 +214,9 @@ impl MeshCore {
         self.fx.set_link(peer, kind, LinkState::Established);
         if self.fx.is_relayed(peer, kind) {
             self.fx.push(Output::Relayed { peer, kind, up: true });
+        } else if [self.own.role, info.role].contains(&Role::Rsu) && self.reads_packed(peer) {
+            // Between servers, bytes cost less than compressing them.
+            self.fx.packing.link_up(peer, kind);
         }
         for lane in Lane::ALL.into_iter().filter(|lane| lane.link() == kind) {
             self.fx.send_encoded(peer, lane, self.wall_clocks.reading(now));

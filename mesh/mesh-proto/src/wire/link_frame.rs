@@ -19,6 +19,10 @@ const PERSONAL: u8 = 54;
 const NEIGHBOURS: u8 = 55;
 const TOPOLOGY: u8 = 56;
 const HELD_GRANTS: u8 = 57;
+// These are [unpacked](crate::packing) before they are decoded, and only sent to nodes that do that.
+pub(crate) const PACKED: u8 = 58;
+pub(crate) const PACKED_TRANSIENT: u8 = 59;
+pub(crate) const TEMPLATE: u8 = 60;
 
 /// A step of the exchange in `core/new_disk.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

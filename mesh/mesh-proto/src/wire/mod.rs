@@ -37,6 +37,8 @@ pub use registry::{
 };
 pub use relayed::{Relayed, Word};
 pub use service::Service;
+pub(crate) use link_frame::{PACKED, PACKED_TRANSIENT, TEMPLATE};
+pub(crate) use spare::is_message;
 pub use spare::{is_of_a_connect, is_of_a_leaf, is_transient, is_unordered_admin, may_be_left_out};
 pub use sweep::{Sweep, SweepFrame, SweepStep};
 pub use trail::{TrailFrame, TrailWord};

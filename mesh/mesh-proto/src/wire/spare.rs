@@ -4,11 +4,11 @@
 //! A node that relays frames between two unlinked nodes applies the same rules.
 
 use super::frame::{
-    ADMIN, BEGUN, BUCKET_KEYS, BUCKET_TAGS, HANDOVER, LOOKUP_ASK, LOOKUP_REPLY, REGISTRY_FORGET,
+    ADMIN, BEGUN, BUCKET_KEYS, BUCKET_TAGS, FORWARD, HANDOVER, LOOKUP_ASK, LOOKUP_REPLY, REGISTRY_FORGET,
     RELAYED, REPAIR_ENTRIES, REPAIR_WANTS, RETAINED, TAKEN_OVER, TRANSIENT,
 };
 use super::leaves::{Routed, TUNNELLED_ADMIN};
-use super::link_frame::ROUTED;
+use super::link_frame::{PACKED_TRANSIENT, ROUTED};
 use super::relayed::Relayed;
 use crate::crdt::retained::RetainedFrame;
 use crate::handover::HandoverFrame;
@@ -51,7 +51,12 @@ pub fn is_unordered_admin(frame: &[u8]) -> bool {
 /// Whether they are a message that nobody keeps: one of QoS 0.
 #[must_use]
 pub fn is_transient(frame: &[u8]) -> bool {
-    matches!(within(frame), [TRANSIENT, ..])
+    matches!(within(frame), [TRANSIENT | PACKED_TRANSIENT, ..])
+}
+
+/// Whether they are a forwarded message, as a released node would send it.
+pub(crate) fn is_message(frame: &[u8]) -> bool {
+    matches!(frame, [FORWARD | TRANSIENT, ..])
 }
 
 fn within(frame: &[u8]) -> &[u8] {

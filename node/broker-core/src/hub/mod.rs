@@ -172,6 +172,7 @@ impl Hub {
     /// the router knows what the core remembers of other nodes: no client is to be served before.
     #[must_use]
     pub fn new(config: HubConfig, mut core: MeshCore, shared: Arc<NodeShared>) -> Self {
+        core.pack_messages(crate::record::ForwardRecord::flow_of);
         let mut this = Self {
             planner: Planner::of_hub(&shared),
             part: leaves::Part::Peer,

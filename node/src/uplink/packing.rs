@@ -1,0 +1,105 @@
+//! [Packs](verge_service::mesh::uplink_history) each link's frames in order, on a thread that may block.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use verge_model::{Millis, NodeKey};
+use verge_service::mesh::uplink_history::Packer;
+
+#[derive(Default)]
+pub(super) struct Packing {
+    links: BTreeMap<NodeKey, Link>,
+    links_begun: u64,
+    ready: VecDeque<(NodeKey, Bytes)>,
+}
+
+struct Link {
+    number: u64,
+    /// `None` while a job has it.
+    packer: Option<Packer>,
+    waiting: Vec<Bytes>,
+}
+
+/// Frames of one link.
+pub(super) struct Job {
+    peer: NodeKey,
+    link: u64,
+    packer: Packer,
+    frames: Vec<Bytes>,
+}
+
+impl Job {
+    pub(super) fn run(mut self, now: Millis) -> Self {
+        for frame in &mut self.frames {
+            *frame = self.packer.pack(std::mem::take(frame), now);
+        }
+        self
+    }
+}
+
+impl Packing {
+    /// There is a new link to a peer that unpacks.
+    pub(super) fn link_up(&mut self, peer: NodeKey) {
+        self.links_begun += 1;
+        let link =
+            Link { number: self.links_begun, packer: Some(<_>::default()), waiting: Vec::new() };
+        self.links.insert(peer, link);
+    }
+
+    pub(super) fn link_down(&mut self, peer: NodeKey) {
+        self.links.remove(&peer);
+        self.ready.retain(|(to, _)| *to != peer);
+    }
+
+    pub(super) fn push(&mut self, peer: NodeKey, frame: Bytes) {
+        match self.links.get_mut(&peer) {
+            Some(link) => link.waiting.push(frame),
+            None => self.ready.push_back((peer, frame)),
+        }
+    }
+
+    pub(super) fn poll_job(&mut self) -> Option<Job> {
+        self.links.iter_mut().find_map(|(peer, link)| {
+            let packer = link.packer.take_if(|_| !link.waiting.is_empty())?;
+            let frames = std::mem::take(&mut link.waiting);
+            Some(Job { peer: *peer, link: link.number, packer, frames })
+        })
+    }
+
+    pub(super) fn handle_done(&mut self, Job { peer, link, packer, frames }: Job) {
+        if let Some(link) = self.links.get_mut(&peer).filter(|it| it.number == link) {
+            link.packer = Some(packer);
+            self.ready.extend(frames.into_iter().map(|frame| (peer, frame)));
+        }
+    }
+
+    /// The next frame to send.
+    pub(super) fn poll_frame(&mut self) -> Option<(NodeKey, Bytes)> {
+        self.ready.pop_front()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_has_one_job_at_a_time_and_none_of_an_earlier_link() {
+        let (mut packing, peer) = (Packing::default(), NodeKey(1));
+        packing.link_up(peer);
+        packing.push(peer, "old".into());
+        let old = packing.poll_job().unwrap();
+        packing.link_down(peer);
+        packing.link_up(peer);
+        packing.push(peer, "first".into());
+        let first = packing.poll_job().unwrap();
+        packing.push(peer, "second".into());
+        packing.handle_done(old);
+        assert!(packing.poll_job().is_none());
+        packing.handle_done(first);
+        let second = packing.poll_job().unwrap();
+        packing.handle_done(second);
+        let frames = Vec::from_iter(std::iter::from_fn(|| packing.poll_frame()));
+        assert_eq!(frames, [(peer, "first".into()), (peer, "second".into())]);
+    }
+}
