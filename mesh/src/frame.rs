@@ -70,7 +70,8 @@ impl Encoder {
     pub(crate) fn encode(&mut self, frames: &[Bytes], chunks: &mut VecDeque<Bytes>) {
         let bytes = coalesced_bytes(frames);
         if !self.buffer.try_reclaim(bytes) {
-            let mut buffer = BytesMut::with_capacity(self.buffer.len() + bytes.max(self.spare_bytes));
+            let mut buffer =
+                BytesMut::with_capacity(self.buffer.len() + bytes.max(self.spare_bytes));
             buffer.put_slice(&self.buffer);
             self.buffer = buffer;
         }
@@ -142,7 +143,8 @@ mod tests {
     fn small_frames_share_a_chunk_and_large_ones_are_not_copied() {
         let small = Bytes::from_static(b"small");
         let large = Bytes::from(vec![1; COALESCE_BYTES_MAX + 1]);
-        let chunks = encode(&mut Encoder::new(0), &[small.clone(), small.clone(), large.clone(), small]);
+        let chunks =
+            encode(&mut Encoder::new(0), &[small.clone(), small.clone(), large.clone(), small]);
         assert_eq!(chunks.len(), 3);
         assert_eq!(chunks[1].as_ptr(), large.as_ptr());
     }

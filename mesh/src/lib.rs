@@ -52,8 +52,8 @@ pub use key_exchange::server_config_with;
 pub use links::{IdentitySource, LaneInfo, LinkEvents, LinkInfo, Links};
 #[doc(hidden)]
 pub use links::{LinkLoop, Wanted};
-pub use quic::Traffic;
 pub use peer::PeerCertError;
+pub use quic::Traffic;
 pub use signing::{Signer, valid_from};
 pub use stats::{LaneCount, LinkStats};
 pub use tls::{ALPN_BULK, ALPN_FAST, provider};

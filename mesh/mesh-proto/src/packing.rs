@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
-use lz4_flex::block::{compress_into_with_dict, decompress_into_with_dict, get_maximum_output_size};
+use lz4_flex::block::{
+    compress_into_with_dict, decompress_into_with_dict, get_maximum_output_size,
+};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use verge_model::{Millis, NodeKey};
@@ -118,10 +120,22 @@ impl Packing {
         let packed = if let Some(at) = packer.by_flow.get(&flow).copied() {
             let Slot { template, is_used, .. } = &mut packer.slots[usize::from(at)];
             *is_used = true;
-            compress(kind, head(at, template.generation), &frame, &template.bytes, &mut self.scratch)
+            compress(
+                kind,
+                head(at, template.generation),
+                &frame,
+                &template.bytes,
+                &mut self.scratch,
+            )
         } else if let Some(at) = packer.set_template(flow, &frame, self.now) {
             let head = head(at, packer.slots[usize::from(at)].template.generation);
-            return Bytes::copy_from_slice(compress(TEMPLATE, head, &frame, &[], &mut self.scratch));
+            return Bytes::copy_from_slice(compress(
+                TEMPLATE,
+                head,
+                &frame,
+                &[],
+                &mut self.scratch,
+            ));
         } else if frame.len() >= ALONE_BYTES_MIN {
             compress(kind, head(TEMPLATES_MAX, 0), &frame, &[], &mut self.scratch)
         } else {
@@ -143,7 +157,8 @@ impl Packing {
         };
         let (head, body) =
             postcard::take_from_bytes::<Head>(rest).map_err(|_| UnpackError::Malformed)?;
-        let (templates, at) = (self.received.entry((peer, lane)).or_default(), head.slot.into());
+        let (templates, at) =
+            (self.received.entry((peer, lane)).or_default(), usize::from(head.slot));
         if head.slot == TEMPLATES_MAX {
             return decompress(head, body, &[]);
         }
@@ -191,7 +206,13 @@ fn lanes(peer: NodeKey, kind: LinkKind) -> impl Iterator<Item = (NodeKey, Lane)>
     Lane::ALL.into_iter().filter(move |lane| lane.link() == kind).map(move |lane| (peer, lane))
 }
 
-fn compress<'a>(kind: u8, head: Head, frame: &[u8], template: &[u8], out: &'a mut Vec<u8>) -> &'a [u8] {
+fn compress<'a>(
+    kind: u8,
+    head: Head,
+    frame: &[u8],
+    template: &[u8],
+    out: &'a mut Vec<u8>,
+) -> &'a [u8] {
     out.clear();
     out.put_u8(kind);
     *out = postcard::to_extend(&head, std::mem::take(out)).expect("numbers can be encoded");

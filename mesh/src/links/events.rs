@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use tokio::sync::mpsc;
 
@@ -166,10 +167,11 @@ impl LinkLoop {
         Self { events, driver }
     }
 
-    /// Sends and receives until there is an event. The links stand still between calls. Cancelling it loses nothing.
-    pub async fn recv(&mut self, wanted: Wanted) -> LinkEvent {
+    /// Sends and receives until there is an event, or until the deadline. The links stand still between calls.
+    /// Cancelling it loses nothing.
+    pub async fn recv(&mut self, wanted: Wanted, until: Option<Instant>) -> Option<LinkEvent> {
         let waiting = Waiting(self);
-        poll_fn(|cx| waiting.0.poll_recv(cx, wanted)).await
+        poll_fn(|cx| waiting.0.poll_recv(cx, wanted, until)).await
     }
 
     /// As [`LinkEvents::try_recv`]. It does no I/O.
@@ -182,7 +184,12 @@ impl LinkLoop {
         self.events.readers.ready.resume();
     }
 
-    fn poll_recv(&mut self, cx: &mut Context<'_>, wanted: Wanted) -> Poll<LinkEvent> {
+    fn poll_recv(
+        &mut self,
+        cx: &mut Context<'_>,
+        wanted: Wanted,
+        until: Option<Instant>,
+    ) -> Poll<Option<LinkEvent>> {
         self.resume();
         self.driver.transmit(cx);
         self.driver.receive(cx);
@@ -193,10 +200,13 @@ impl LinkLoop {
         };
         if let Poll::Ready(Some(event)) = event {
             // What acknowledges its packet waits for the node's answer.
-            return Poll::Ready(event);
+            return Poll::Ready(Some(event));
+        }
+        if until.is_some_and(|until| until <= Instant::now()) {
+            return Poll::Ready(None);
         }
         self.driver.transmit(cx);
-        self.driver.sleep(cx);
+        self.driver.sleep(until, cx);
         if wanted == Wanted::All {
             self.events.readers.ready.sleep(cx.waker());
         }

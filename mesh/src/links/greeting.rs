@@ -10,8 +10,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::crypto::rustls::HandshakeData;
 use quinn::ConnectionError;
+use quinn::crypto::rustls::HandshakeData;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -186,7 +186,8 @@ async fn meet_dialled(
     }
     let config = shared.client_config(kind);
     let (began, limit) = (Instant::now(), shared.config.timing.handshake);
-    let conn = within(limit, shared.endpoint.connect(config, addr, MESH_NAME)?.established()).await??;
+    let conn =
+        within(limit, shared.endpoint.connect(config, addr, MESH_NAME)?.established()).await??;
     let peer = certified(&conn)?;
     *found = Some(peer.node.clone());
     if let Some(expect) = expect

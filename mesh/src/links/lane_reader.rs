@@ -111,7 +111,9 @@ impl LaneReaders {
     /// The slots of a link's lanes.
     pub(super) fn slots_of(&self, link: &Arc<Link>) -> Vec<usize> {
         let is_of_link = |it: &LaneReader| Arc::ptr_eq(&it.link, link);
-        (0..self.slots.len()).filter(|at| self.slots[*at].as_ref().is_some_and(is_of_link)).collect()
+        (0..self.slots.len())
+            .filter(|at| self.slots[*at].as_ref().is_some_and(is_of_link))
+            .collect()
     }
 
     /// The next frame that has arrived on a lane whose link has ended. After the last the slot is free.
@@ -136,7 +138,10 @@ impl LaneReaders {
 
 impl LaneReader {
     /// `None` at the end of the stream.
-    fn poll_frame(&mut self, counters: &Counters) -> Poll<Result<Option<LinkEvent>, ReadLaneError>> {
+    fn poll_frame(
+        &mut self,
+        counters: &Counters,
+    ) -> Poll<Result<Option<LinkEvent>, ReadLaneError>> {
         let lane = ready!(self.poll_lane())?;
         let cx = Context::from_waker(&self.waker);
         loop {
@@ -144,7 +149,11 @@ impl LaneReader {
                 counters.frames_received.add(1);
                 counters.frame_bytes_received.add(bytes.len() as u64);
                 self.link.count_received(place_of(lane).1, bytes.len());
-                return Poll::Ready(Ok(Some(LinkEvent::Frame { peer: self.link.key, lane, bytes })));
+                return Poll::Ready(Ok(Some(LinkEvent::Frame {
+                    peer: self.link.key,
+                    lane,
+                    bytes,
+                })));
             }
             match ready!(self.stream.poll_read(&cx, READ_BYTES))? {
                 Some(chunk) => self.decoder.push(&chunk),

@@ -22,9 +22,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use verge_model::{NodeId, NodeKey};
 
+use super::events::Signal;
 use super::greeting::{self, Greeting};
 use super::keep_alive::{Frames, Silence};
-use super::events::Signal;
 use super::lane_writer::LaneWriters;
 use super::{LaneInfo, LinkInfo, Shared, hello};
 use crate::close::{self, CloseCode};
@@ -397,11 +397,7 @@ async fn serve(
     end
 }
 
-async fn read_all(
-    shared: &Arc<Shared>,
-    link: &Arc<Link>,
-    hello: RecvStream,
-) -> End {
+async fn read_all(shared: &Arc<Shared>, link: &Arc<Link>, hello: RecvStream) -> End {
     let mut stop = shared.stop.subscribe();
     let (mut reading_hello, mut greeted, mut datagrams) = (true, false, true);
     let mut streams = 0;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -77,7 +77,7 @@ impl Shared {
     pub(super) fn close(&self, code: VarInt, reason: &[u8]) {
         let mut state = self.state.lock();
         if state.error.is_none() {
-            state.quic.close(super::now(), code, Bytes::copy_from_slice(reason));
+            state.quic.close(Instant::now(), code, Bytes::copy_from_slice(reason));
             state.end(ConnectionError::LocallyClosed);
             self.schedule();
         }

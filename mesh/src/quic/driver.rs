@@ -1,7 +1,7 @@
 //! Moves packets between the socket and the connections, and runs their timers.
 
 use std::future::poll_fn;
-use std::io::IoSliceMut;
+use std::io::{self, IoSliceMut};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
@@ -11,6 +11,7 @@ use bytes::BytesMut;
 use quinn::udp::{BATCH_SIZE, RecvMeta};
 use quinn_proto::{ConnectionError, ConnectionHandle, DatagramEvent, EcnCodepoint, Transmit};
 
+use super::alarm::Alarm;
 use super::endpoint::{Shared, State};
 use super::timers::Timers;
 
@@ -28,6 +29,7 @@ const PACKET_BYTES_MIN: usize = 512;
 pub(crate) struct Driver {
     endpoint: Arc<Shared>,
     timers: Timers,
+    alarm: Alarm,
     /// What the kernel writes to: room for a batch of datagrams, each of which may be many that it has joined.
     received: Box<[u8]>,
     /// The copy that `quinn-proto` gets.
@@ -38,16 +40,17 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(endpoint: Arc<Shared>, datagram_bytes_max: usize) -> Self {
+    pub(super) fn new(endpoint: Arc<Shared>, datagram_bytes_max: usize) -> io::Result<Self> {
         let slot = datagram_bytes_max * endpoint.socket.receive_segments_max();
-        Self {
+        Ok(Self {
             endpoint,
-            timers: Timers::new(),
+            timers: Timers::default(),
+            alarm: Alarm::new()?,
             received: vec![0; slot * BATCH_SIZE].into(),
             packet: BytesMut::new(),
             outgoing: Vec::new(),
             blocked: None,
-        }
+        })
     }
 
     /// Does all the I/O, until the endpoint is dropped and its connections have drained.
@@ -61,7 +64,7 @@ impl Driver {
                 return Poll::Ready(());
             }
             drop(state);
-            self.sleep(cx);
+            self.sleep(None, cx);
             Poll::Pending
         })
         .await;
@@ -72,9 +75,12 @@ impl Driver {
         self.endpoint.schedule.resume();
     }
 
-    /// Has the owner woken for more work. It must have called [`Self::receive`] and [`Self::transmit`].
-    pub(crate) fn sleep(&mut self, cx: &mut Context<'_>) {
-        self.timers.sleep(cx);
+    /// Has the owner woken for more work, and at its own deadline. It must have called [`Self::receive`] and
+    /// [`Self::transmit`].
+    pub(crate) fn sleep(&mut self, until: Option<Instant>, cx: &mut Context<'_>) {
+        if let Some(deadline) = until.into_iter().chain(self.timers.next()).min() {
+            self.alarm.wake_at(deadline, cx);
+        }
         if self.blocked.is_none() {
             self.endpoint.schedule.sleep(cx.waker());
         }
@@ -89,7 +95,7 @@ impl Driver {
             std::array::from_fn(|_| slots.next().expect("there are so many"));
         let (mut metas, mut datagrams) = ([RecvMeta::default(); BATCH_SIZE], 0);
         while let Poll::Ready(count) = endpoint.socket.poll_receive(cx, &mut slots, &mut metas) {
-            let (mut state, now) = (endpoint.state.lock(), super::now());
+            let (mut state, now) = (endpoint.state.lock(), Instant::now());
             for (meta, slot) in metas.iter().zip(&slots).take(count) {
                 for datagram in slot[..meta.len].chunks(meta.stride.max(1)) {
                     take_datagram(endpoint, &mut state, meta, copy_to(packet, datagram), now);
@@ -103,7 +109,7 @@ impl Driver {
                 break;
             }
         }
-        let now = super::now();
+        let now = Instant::now();
         while let Some(id) = timers.pop_due(now) {
             let Some(conn) = endpoint.state.lock().connection(id) else { continue };
             let mut state = conn.state.lock();
@@ -132,7 +138,7 @@ impl Driver {
         let Some(conn) = self.endpoint.state.lock().connection(id) else { return 0 };
         let segments = self.endpoint.socket.transmit_segments_max().min(SEGMENTS_MAX);
         conn.is_scheduled.swap(false, Ordering::AcqRel);
-        let (mut state, now, mut datagrams) = (conn.state.lock(), super::now(), 0);
+        let (mut state, now, mut datagrams) = (conn.state.lock(), Instant::now(), 0);
         state.feed();
         loop {
             self.outgoing.clear();

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV6};
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use quinn_proto::{
@@ -91,7 +92,7 @@ impl Endpoint {
         };
         let (state, (schedule, changed)) = (Mutex::new(state), Default::default());
         let shared = Arc::new(Shared { socket, state, schedule, changed });
-        Ok((Self(Arc::clone(&shared)), Driver::new(shared, datagram_bytes_max)))
+        Ok((Self(Arc::clone(&shared)), Driver::new(shared, datagram_bytes_max)?))
     }
 
     pub(crate) fn socket(&self) -> &Socket {
@@ -122,7 +123,7 @@ impl Endpoint {
         if state.is_closed {
             return Err(ConnectError::EndpointStopping);
         }
-        let made = state.quic.connect(super::now(), config, addr, name)?;
+        let made = state.quic.connect(Instant::now(), config, addr, name)?;
         Ok(self.0.insert(&mut state, made))
     }
 
@@ -205,7 +206,7 @@ impl Incoming {
         let attempt = self.attempt.take_if(|_| !state.is_closed);
         let attempt = attempt.ok_or(ConnectionError::LocallyClosed)?;
         let mut packet = Vec::new();
-        match state.quic.accept(*attempt, super::now(), &mut packet, None) {
+        match state.quic.accept(*attempt, Instant::now(), &mut packet, None) {
             Ok(made) => Ok(self.endpoint.insert(&mut state, made)),
             Err(error) => {
                 error.response.iter().for_each(|it| self.endpoint.socket.respond(it, &packet));

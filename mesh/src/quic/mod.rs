@@ -6,6 +6,7 @@
 //!
 //! Locks are taken in this order: the endpoint, a connection, the [`Schedule`].
 
+mod alarm;
 mod connection;
 mod driver;
 mod endpoint;
@@ -14,18 +15,13 @@ mod socket;
 mod stream;
 mod timers;
 
-pub(crate) use self::connection::{Connection, Feed, Fed};
+pub(crate) use self::connection::{Connection, Fed, Feed};
 pub(crate) use self::driver::Driver;
 pub(crate) use self::endpoint::{Endpoint, Incoming};
 pub(crate) use self::schedule::Schedule;
 pub use self::socket::Traffic;
 pub(crate) use self::socket::header_bytes;
 pub(crate) use self::stream::{ReadError, RecvStream, SendStream};
-
-/// The runtime's clock, which the timers follow.
-fn now() -> std::time::Instant {
-    tokio::time::Instant::now().into_std()
-}
 
 #[cfg(test)]
 mod tests;

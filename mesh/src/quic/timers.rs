@@ -1,26 +1,17 @@
-//! The next deadline of each connection, behind one timer of the runtime.
+//! The next deadline of each connection.
 
 use std::collections::BTreeSet;
-use std::pin::Pin;
-use std::task::Context;
 use std::time::Instant;
 
 use quinn_proto::ConnectionHandle;
-use tokio::time::{Sleep, sleep_until};
 
+#[derive(Default)]
 pub(super) struct Timers {
     by_time: BTreeSet<(Instant, ConnectionHandle)>,
     by_connection: Vec<Option<Instant>>,
-    /// It may be early: setting it costs more than waking in vain once, while packets keep moving the deadlines.
-    sleep: Pin<Box<Sleep>>,
 }
 
 impl Timers {
-    pub(super) fn new() -> Self {
-        let sleep = Box::pin(sleep_until(super::now().into()));
-        Self { by_time: BTreeSet::new(), by_connection: Vec::new(), sleep }
-    }
-
     pub(super) fn set(&mut self, id: ConnectionHandle, deadline: Option<Instant>) {
         if self.by_connection.len() <= id.0 {
             self.by_connection.resize(id.0 + 1, None);
@@ -39,15 +30,8 @@ impl Timers {
         Some(id)
     }
 
-    /// Has the task woken by the next deadline.
-    pub(super) fn sleep(&mut self, cx: &mut Context<'_>) {
-        let Some(next) = self.by_time.first().map(|(at, _)| (*at).into()) else { return };
-        if self.sleep.is_elapsed() || next < self.sleep.deadline() {
-            self.sleep.as_mut().reset(next);
-        }
-        if self.sleep.as_mut().poll(cx).is_ready() {
-            cx.waker().wake_by_ref();
-        }
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.by_time.first().map(|(at, _)| *at)
     }
 }
 
@@ -57,9 +41,9 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn only_the_last_deadline_of_a_connection_counts() {
-        let (mut timers, start) = (Timers::new(), Instant::now());
+    #[test]
+    fn only_the_last_deadline_of_a_connection_counts() {
+        let (mut timers, start) = (Timers::default(), Instant::now());
         let at = |secs| start + Duration::from_secs(secs);
         for (id, deadline) in [(0, Some(1)), (7, Some(2)), (0, Some(3)), (2, Some(1)), (2, None)] {
             timers.set(ConnectionHandle(id), deadline.map(at));

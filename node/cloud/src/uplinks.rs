@@ -12,11 +12,11 @@ use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
 use verge_config::sections::LakeSection;
 use verge_lake::commit::{Answer, Request, SinkHandle};
 use verge_lake::tables::Tables;
-use verge_mesh_proto::{LinkKind, Output};
 use verge_mesh_proto::uplink::{
     DEFAULT_STREAM_NAME, Frame, OFFER_RETRY, Receiver, ReceiverConfig, ReceiverOutput, StreamKey,
     StreamStatus, is_stream_name,
 };
+use verge_mesh_proto::{LinkKind, Output};
 use verge_model::{Incarnation, Millis, NodeKey};
 use verge_runtime::clock::Clock;
 use verge_service::admin::remote::Inbox;
@@ -255,10 +255,12 @@ impl Uplinks {
 
     fn on_output(&mut self, output: Output) -> Result<(), UplinksError> {
         match output {
-            Output::Uplink { from, bytes } => match self.unpackers.entry(from).or_default().unpack(bytes) {
-                Ok(bytes) => self.on_unpacked(from, bytes),
-                Err(error) => tracing::warn!(node = %from, %error, "uplink frame skipped"),
-            },
+            Output::Uplink { from, bytes } => {
+                match self.unpackers.entry(from).or_default().unpack(bytes) {
+                    Ok(bytes) => self.on_unpacked(from, bytes),
+                    Err(error) => tracing::warn!(node = %from, %error, "uplink frame skipped"),
+                }
+            }
             Output::Admin { from, bytes } => {
                 if let Some(((inbox, _), info)) =
                     self.admin.as_ref().zip(self.member.core().info(from))

@@ -8,7 +8,6 @@ mod store;
 mod wake;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::future::pending;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
@@ -59,9 +58,9 @@ const VIEW_REST_A_MEMBER: Duration = Duration::from_millis(5);
 /// How soon what was refused (a full mailbox, a full writer) is tried again.
 const RETRY: Duration = Duration::from_millis(1);
 
-/// For how long mail is taken without a pause. Links stand still meanwhile; in a pause they send and receive
-/// some packets, however much waits.
-const MAIL_RUN_MAX: Duration = Duration::from_millis(1);
+/// For how long the loop works without a pause. In one the runtime looks at the socket and runs its tasks, and the
+/// links send and receive some packets, however much mail waits.
+const BUSY_RUN_MAX: Duration = Duration::from_millis(1);
 
 /// Pieces of mail from one look at the clock to the next.
 const MAIL_A_LOOK: usize = 32;
@@ -106,11 +105,13 @@ pub(super) struct Driver {
     tidy_due: Millis,
     mail: VecDeque<HubPiece>,
     done: VecDeque<HubDone>,
-    /// Since when there was mail whenever it was looked for.
-    mail_since: Option<Millis>,
+    /// Since when there was work whenever it was looked for.
+    busy_since: Option<Millis>,
     to_shards: ToShards,
     /// Commits the writer refused, and what comes after them.
     commits: VecDeque<Commit>,
+    /// When trims that no other commit has taken along get one of their own.
+    trims_due: Option<Millis>,
     /// Who asked for the owner of a session, by the hub's number.
     finding: BTreeMap<u64, oneshot::Sender<Found>>,
     next_find: u64,
@@ -179,8 +180,9 @@ impl Driver {
             tidy_due: Millis(0),
             mail: VecDeque::new(),
             done: VecDeque::new(),
-            mail_since: None,
+            busy_since: None,
             commits: VecDeque::new(),
+            trims_due: None,
             finding: BTreeMap::new(),
             next_find: 0,
             stopping: false,
@@ -193,7 +195,7 @@ impl Driver {
 
     /// Turns until told to stop, then leaves the mesh.
     pub(super) async fn run(mut self) {
-        // One timer for all waits, because the runtime wakes the thread once more for each new one.
+        // Without links, one timer for all waits, because the runtime wakes the thread once more for each new one.
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         while !self.stopping {
             self.turn();
@@ -207,25 +209,22 @@ impl Driver {
         if let Some((links, mut events)) = self.links.take().zip(self.events.take()) {
             tokio::select! {
                 () = links.shutdown() => {}
-                _ = events.recv(Wanted::Nothing) => {}
+                _ = events.recv(Wanted::Nothing, None) => {}
             }
         }
     }
 
     /// Waits for anything to do. When the last mail is dealt with, it takes all that is there.
     async fn wait(&mut self, mut timer: Pin<&mut Sleep>) -> Woken {
-        let due = self.clock.instant_of(self.next_due()).into();
-        if timer.deadline() != due {
-            timer.as_mut().reset(due);
-        }
+        let due = self.clock.instant_of(self.next_due());
         let now = self.clock.now().mono;
-        let mut gives_way = self.mail_since.take_if(|since| now > *since + MAIL_RUN_MAX).is_some();
+        let mut gives_way = self.busy_since.take_if(|since| now > *since + BUSY_RUN_MAX).is_some();
         if gives_way {
             tokio::task::yield_now().await;
         }
         let mailbox = self.mailboxes.hub.clone();
         mailbox.set_lingering(self.uplink.lingering());
-        let (mail, done, since) = (&mut self.mail, &mut self.done, &mut self.mail_since);
+        let (mail, done) = (&mut self.mail, &mut self.done);
         let mail = std::future::poll_fn(move |cx| {
             if std::mem::take(&mut gives_way) {
                 cx.waker().wake_by_ref();
@@ -234,9 +233,7 @@ impl Driver {
             if mail.is_empty() {
                 mailbox.take(cx, mail, done);
             }
-            let is_empty = mail.is_empty() && done.is_empty();
-            *since = (!is_empty).then(|| since.unwrap_or(now));
-            if is_empty { Poll::Pending } else { Poll::Ready(()) }
+            if mail.is_empty() && done.is_empty() { Poll::Pending } else { Poll::Ready(()) }
         });
         let wanted = match (self.to_shards.is_stuck(), self.to_shards.is_full()) {
             (true, _) => Wanted::Nothing,
@@ -245,17 +242,29 @@ impl Driver {
         };
         let event = async {
             match &mut self.events {
-                Some(events) => events.recv(wanted).await,
-                None => pending().await,
+                Some(events) => events.recv(wanted, Some(due)).await,
+                None => {
+                    if timer.deadline() != due.into() {
+                        timer.as_mut().reset(due.into());
+                    }
+                    timer.await;
+                    None
+                }
             }
         };
+        let since = &mut self.busy_since;
+        since.get_or_insert(now);
+        let idle = std::future::poll_fn(|_| {
+            *since = None;
+            Poll::Pending
+        });
         tokio::select! {
             biased;
             addresses = self.names.changed() => Woken::Addresses(addresses),
             () = mail => Woken::Mail,
-            event = event => Woken::Link(event),
             Some(rows) = self.rows.recv() => Woken::Rows(rows),
-            () = timer => Woken::Time,
+            event = event => event.map_or(Woken::Time, Woken::Link),
+            woken = idle => woken,
         }
     }
 
@@ -331,7 +340,7 @@ impl Driver {
                 None => return self.mail = VecDeque::new(),
             }
             let looks = count % MAIL_A_LOOK == 0 && !self.stopping;
-            if looks && self.clock.now().mono > now.mono + MAIL_RUN_MAX {
+            if looks && self.clock.now().mono > now.mono + BUSY_RUN_MAX {
                 return;
             }
         }
@@ -427,6 +436,7 @@ impl Driver {
         }
         self.apply_settings();
         self.submit();
+        self.defer_trims(now);
         self.to_shards.flush(now.mono);
     }
 

@@ -93,7 +93,8 @@ impl Uplink {
         let (read, rows) = mpsc::channel(READS_MAX);
         let (streams, peers, with_principals, packing, now) = <_>::default();
         let runs = Runs::load(&*store)?;
-        let mut this = Self { streams, peers, with_principals, packing, now, runs, section, store, read };
+        let mut this =
+            Self { streams, peers, with_principals, packing, now, runs, section, store, read };
         this.open(UPLINK_STREAM)?;
         for log in this.store.logs()? {
             if let LogKey::Outbox { stream } = log {
@@ -227,7 +228,8 @@ impl Uplink {
                 return Some(UplinkOutput::Send { peer, frame });
             }
             let mut streams = self.streams.iter_mut();
-            let next = streams.find_map(|(number, it)| Some((*number, it.as_mut()?.poll_output()?)));
+            let next =
+                streams.find_map(|(number, it)| Some((*number, it.as_mut()?.poll_output()?)));
             let Some((stream, (output, run))) = next else {
                 self.begin_packing();
                 return None;
@@ -326,7 +328,8 @@ impl Uplink {
                 }
             };
             // The receiver is gone only when the node goes down.
-            let _ = done.blocking_send(RowsRead(Done::Read(Read { stream, peer, run, from, rows })));
+            let _ =
+                done.blocking_send(RowsRead(Done::Read(Read { stream, peer, run, from, rows })));
         });
     }
 }

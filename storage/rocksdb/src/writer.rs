@@ -57,6 +57,7 @@ impl Drop for Closer {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.is_closed = true;
+        state.queue.release_deferred();
         state.queue.release_all();
         self.0.work.notify_one();
     }
@@ -224,6 +225,22 @@ impl WriterHandle {
         let due = state.queue.due();
         self.proceed(state, true);
         due
+    }
+
+    /// Lets rows that nobody waits for join the next commit, behind all that was submitted without lingering.
+    #[doc(hidden)]
+    pub fn defer(&self, batch: Batch) {
+        let mut state = self.shared.state.lock();
+        state.queue.defer(batch);
+        self.proceed(state, false);
+    }
+
+    /// Has the writer commit those rows, if they still wait.
+    #[doc(hidden)]
+    pub fn release_deferred(&self) {
+        let mut state = self.shared.state.lock();
+        state.queue.release_deferred();
+        self.proceed(state, false);
     }
 
     /// Has the writer commit all that lingers.

@@ -30,6 +30,7 @@ pub(crate) use leaves::{
     HeldGrant, Listing, Neighbours, Reach, Routed, TopologyFrame, may_be_routed,
 };
 pub(crate) use link_frame::{LinkFrame, NewDiskStep};
+pub(crate) use link_frame::{PACKED, PACKED_TRANSIENT, TEMPLATE};
 pub use registry::{
     Beginning, BucketDigests, BucketKeys, BucketTags, GroupDigests, LookupAsk, LookupReply,
     RegistryAck, RegistryForget, RegistryItem, RegistryPut, RepairEntries, RepairWants,
@@ -37,7 +38,6 @@ pub use registry::{
 };
 pub use relayed::{Relayed, Word};
 pub use service::Service;
-pub(crate) use link_frame::{PACKED, PACKED_TRANSIENT, TEMPLATE};
 pub(crate) use spare::is_message;
 pub use spare::{is_of_a_connect, is_of_a_leaf, is_transient, is_unordered_admin, may_be_left_out};
 pub use sweep::{Sweep, SweepFrame, SweepStep};

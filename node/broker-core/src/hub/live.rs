@@ -105,6 +105,18 @@ impl Hub {
         now < *self.live.places_due.insert(self.live.places_due.map_or(due, |it| it.min(due)))
     }
 
+    /// Takes the open batch if it only trims logs, for a driver that lets it join another commit. It must keep its
+    /// place among the hub's batches, and may be lost.
+    #[doc(hidden)]
+    pub fn take_trims(&mut self) -> Option<Batch> {
+        // A session replica is told of trims.
+        let is_free = self.durable.is_empty() && self.shared.copies.buddy().is_none();
+        (is_free && !self.batch.is_empty() && only_trims(&self.batch)).then(|| {
+            self.live.places_due = None;
+            std::mem::take(&mut self.batch)
+        })
+    }
+
     /// When the open batch is to be stored.
     pub(super) fn places_due(&self) -> Option<Millis> {
         self.live.places_due

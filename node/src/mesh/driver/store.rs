@@ -19,7 +19,23 @@ const RETAINED_TIDIED_MAX: usize = 256;
 /// How soon more of them are looked for if those were all; if none was due, within [`VIEW_PERIOD`].
 const RETAINED_TIDIED_AGAIN: Duration = Duration::from_millis(100);
 
+/// For how long trims wait for another commit. The thread does not wake for that.
+const TRIMS_WAIT: Duration = Duration::from_secs(2);
+
 impl Driver {
+    pub(super) fn defer_trims(&mut self, now: Now) {
+        if self.trims_due.take_if(|due| *due <= now.mono).is_some() {
+            self.writer.release_deferred();
+        }
+        // They may not pass what the writer has refused.
+        if self.commits.is_empty()
+            && let Some(trims) = self.hub.take_trims()
+        {
+            self.writer.defer(trims);
+            self.trims_due.get_or_insert(now.mono + TRIMS_WAIT);
+        }
+    }
+
     /// Lets retained messages expire, and deletes the rows of those whose removal everyone knows.
     pub(super) fn tidy_retained(&mut self, now: Now) {
         let retained = &self.shared.retained;

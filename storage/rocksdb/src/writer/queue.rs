@@ -1,4 +1,5 @@
 //! The writer's queue: submissions that are *released* for the next group, then those that *linger*.
+//! *Deferred* rows cause no commit, and go with the next one.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -25,6 +26,9 @@ const BATCH_WEIGHT: usize = 4 * 1024;
 
 /// With so many submissions, rows or bytes lingering, a larger group would save nothing.
 const LINGERING_MAX: [usize; 3] = [512, 2_048, 256 * 1024];
+
+/// So many deferred rows get a commit of their own.
+const DEFERRED_MAX: usize = 64;
 
 pub(super) struct Submission {
     pub(super) batch: Batch,
@@ -57,6 +61,7 @@ pub(super) struct Queue {
     pub(super) weight: u64,
     lingering: Vec<Submission>,
     lingering_size: [usize; 3],
+    deferred: Batch,
 }
 
 impl Queue {
@@ -67,6 +72,7 @@ impl Queue {
     /// A submission that may not linger takes all before it along.
     pub(super) fn push(&mut self, submission: Submission) {
         if submission.due.is_none() {
+            self.release_deferred();
             self.release_all();
             self.weight += submission.weight();
             return self.released.push_back(submission);
@@ -75,6 +81,23 @@ impl Queue {
         self.lingering.push(submission);
         if self.lingering_size.iter().zip(LINGERING_MAX).any(|(size, max)| *size >= max) {
             self.release_all();
+        }
+    }
+
+    pub(super) fn defer(&mut self, batch: Batch) {
+        self.deferred.extend(batch);
+        if self.deferred.len() >= DEFERRED_MAX {
+            self.release_deferred();
+        }
+    }
+
+    pub(super) fn release_deferred(&mut self) {
+        if !self.deferred.is_empty() {
+            let batch = std::mem::take(&mut self.deferred);
+            let submission =
+                Submission { batch, promise: Promise::Memory, completion: None, due: None };
+            self.weight += submission.weight();
+            self.released.push_back(submission);
         }
     }
 
@@ -105,6 +128,9 @@ impl Queue {
     }
 
     fn release(&mut self, count: usize) {
+        if self.lingering[..count].iter().any(|it| !it.batch.is_empty()) {
+            self.release_deferred();
+        }
         for mut submission in self.lingering.drain(..count) {
             if submission.promise == Promise::Synced && submission.only_deletes() {
                 submission.promise = Promise::Memory;
@@ -188,6 +214,25 @@ mod tests {
         queue.push(submission(1, Some(instant())));
         queue.push(submission(-1, None));
         assert_eq!((group(&mut queue), queue.due()), ((vec![1, 1], true), None));
+    }
+
+    #[test]
+    fn deferred_rows_keep_their_place_and_wait_for_a_commit_that_writes() {
+        let (mut queue, now) = (Queue::default(), instant());
+        let rows = |rows: std::ops::Range<i64>| {
+            let mut batch = Batch::new();
+            rows.for_each(|row| batch.extend(submission(row, None).batch));
+            batch
+        };
+        queue.defer(rows(10..12));
+        [1, -1].into_iter().for_each(|row| queue.push(submission(row, Some(now))));
+        queue.release_due(now);
+        assert_eq!(group(&mut queue), (vec![0, 0], false));
+        queue.push(submission(2, None));
+        queue.defer(rows(20..23));
+        assert_eq!(group(&mut queue), (vec![2, 1], true));
+        queue.defer(rows(100..100 + DEFERRED_MAX as i64));
+        assert_eq!(group(&mut queue), (vec![3 + DEFERRED_MAX], false));
     }
 
     #[test]
