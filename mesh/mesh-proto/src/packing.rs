@@ -39,7 +39,7 @@ const TRANSIENT_TEMPLATE_EVERY: Duration = Duration::from_millis(250);
 const TRANSIENT_TEMPLATE_BYTES_MAX: usize = 2 << 10;
 
 /// Names the flow of a forwarded record. Others must not be able to make a record with the same name.
-pub type FlowOf = fn(&[u8]) -> Option<u64>;
+pub(crate) type FlowOf = fn(&[u8]) -> Option<u64>;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum UnpackError {
@@ -108,6 +108,10 @@ impl Packing {
             self.packers.remove(&lane);
             self.received.remove(&lane);
         }
+    }
+
+    pub(crate) fn is_on(&self, peer: NodeKey, lane: Lane) -> bool {
+        self.packers.contains_key(&(peer, lane))
     }
 
     /// What to send for the frame of a message with this record. It must be sent.

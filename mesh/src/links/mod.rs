@@ -35,7 +35,7 @@ use crate::config::{DIALS_MAX, FRAME_BYTES_MAX, LinksConfig};
 use crate::event::{BindError, DatagramError, LinkEvent, SendError};
 use crate::identity::MeshIdentity;
 use crate::lanes::place_of;
-use crate::quic::{Driver, Endpoint, Traffic};
+use crate::quic::{Driver, Endpoint, ShortIds, Traffic};
 use crate::stats::{Counters, LaneCount, LinkStats};
 use crate::{Lane, LinkKind, socket, tls};
 
@@ -155,7 +155,7 @@ impl Links {
         }
         let listen = |source| BindError::Listen { addr, source };
         let mut endpoint = EndpointConfig::default();
-        endpoint.min_reset_interval(RESET_INTERVAL);
+        endpoint.min_reset_interval(RESET_INTERVAL).cid_generator(|| Box::<ShortIds>::default());
         let socket = socket::bind(addr).map_err(listen)?;
         let server = server_config(&config, &config.identity, false)?;
         let (endpoint, driver) = Endpoint::new(socket, endpoint, Some(server)).map_err(listen)?;

@@ -8,6 +8,7 @@
 
 mod alarm;
 mod connection;
+mod connection_ids;
 mod driver;
 mod endpoint;
 mod schedule;
@@ -16,6 +17,7 @@ mod stream;
 mod timers;
 
 pub(crate) use self::connection::{Connection, Fed, Feed};
+pub(crate) use self::connection_ids::ShortIds;
 pub(crate) use self::driver::Driver;
 pub(crate) use self::endpoint::{Endpoint, Incoming};
 pub(crate) use self::schedule::Schedule;

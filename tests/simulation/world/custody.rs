@@ -8,7 +8,7 @@ use verge_broker_core::shard::api::HubMail;
 use verge_mesh_proto::RegistryEntry;
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::handover::{Body, HandoverFrame};
-use verge_mesh_proto::wire::Frame;
+use verge_mesh_proto::wire::{ForwardAck, Frame};
 use verge_model::NodeKey;
 use verge_storage::StoreRows as _;
 use verge_storage::record::SessionState;
@@ -27,7 +27,10 @@ impl Process {
         let store = &self.store;
         let known = match Frame::decode(frame.clone()).ok()?? {
             Frame::ForwardAck(ack) => store.link_in_of(peer).flatten().any(|(key, record)| {
-                (key.origin, key.log_id, key.class) == (peer, ack.log_id, ack.class)
+                let greeted =
+                    self.hub.core().info(peer).filter(|_| ack.log_id == ForwardAck::LOG_OF_LINK);
+                let log_id = greeted.map_or(ack.log_id, |info| info.log_id);
+                (key.origin, key.log_id, key.class) == (peer, log_id, ack.class)
                     && record.last >= ack.last
             }),
             Frame::RouteAck(ack) => store.route_head(peer).ok().flatten().is_some_and(|record| {

@@ -8,7 +8,7 @@ use verge_model::{MessageId, NodeKey, Now};
 use super::MeshCore;
 use crate::config::NodeInfo;
 use crate::output::{Lane, LinkKind, Output};
-use crate::wire::{Frame, LinkFrame, WillsFrame};
+use crate::wire::{ForwardAck, Frame, LinkFrame, WillsFrame};
 
 impl MeshCore {
     /// A frame arrived on a lane.
@@ -90,7 +90,9 @@ impl MeshCore {
             Frame::Hello(_) => return Err("it sent a handshake on a stream".into()),
             Frame::Forward(forward) => self.receivers.handle_forward(peer, forward, fx),
             Frame::ForwardAck(ack) => {
-                return self.senders.handle_ack(peer, ack.class, ack.log_id, ack.last, fx);
+                let is_of_link = ack.log_id == ForwardAck::LOG_OF_LINK;
+                let log_id = if is_of_link { self.own.log_id } else { ack.log_id };
+                return self.senders.handle_ack(peer, ack.class, log_id, ack.last, fx);
             }
             Frame::Handover(bytes) => fx.push(Output::Handover { from: peer, bytes }),
             Frame::Trail(frame) => fx.push(Output::Trail { from: peer, frame }),

@@ -187,6 +187,8 @@ impl Receivers {
             } else {
                 Lane::of(class)
             };
+            let log_id =
+                if fx.packing.is_on(origin, lane) { ForwardAck::LOG_OF_LINK } else { log_id };
             fx.send(origin, lane, &Frame::ForwardAck(ForwardAck { class, log_id, last }));
         }
     }

@@ -205,6 +205,10 @@ pub struct ForwardAck {
 }
 
 impl ForwardAck {
+    /// As a log id on a link with [packing](crate::packing): the one of the link's handshake. It is nine bytes shorter.
+    #[doc(hidden)]
+    pub const LOG_OF_LINK: u64 = 0;
+
     /// The acknowledgement that a frame is, if it is one.
     pub(crate) fn of_frame(frame: &[u8]) -> Option<Self> {
         decode(FORWARD_ACK, frame.strip_prefix(&[FORWARD_ACK])?).ok()
