@@ -163,9 +163,7 @@ impl<M: Weigh, C, Own: Weigh> Mailbox<M, C, Own> {
     pub fn complete(&self, completion: C) {
         let mut inner = self.inner.lock();
         inner.completions.push_back(completion);
-        let reader = inner.reader.take();
-        drop(inner);
-        reader.into_iter().for_each(verge_storage_rocksdb::wake_after_group);
+        wake(inner);
     }
 
     /// Puts a completion without waking the reader. Returns how many wait now.

@@ -11,12 +11,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use lz4_flex::block::{
     compress_into_with_dict, decompress_into_with_dict, get_maximum_output_size,
 };
 use rustc_hash::FxHashMap;
-use serde::{Deserialize, Serialize};
 use verge_model::{Millis, NodeKey};
 
 use crate::output::{Lane, LinkKind};
@@ -30,6 +29,10 @@ const TEMPLATE_BYTES_MAX: usize = 384;
 
 /// A larger frame is sent as it is.
 const FRAME_BYTES_MAX: usize = 256 << 10;
+
+/// So many bytes of a frame's end are packed first. A record ends with fields that seldom change, and LZ4 finds no
+/// match in the last bytes of its input.
+const TAIL_BYTES: usize = 32;
 
 /// A smaller one does not shrink without a template.
 const ALONE_BYTES_MIN: usize = 256;
@@ -49,24 +52,18 @@ pub(crate) enum UnpackError {
     UnknownTemplate,
 }
 
-/// What follows the kind of a frame, before the compressed bytes.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Head {
-    slot: u8,
-    /// Counts the templates that the slot has had, so that no fault can unpack a message with the wrong one.
-    generation: u8,
-    bytes: u32,
-}
-
 #[derive(Debug, Default)]
 struct Template {
+    /// Counts the templates that its slot has had, so that no fault can unpack a message with the wrong one.
     generation: u8,
     bytes: Box<[u8]>,
 }
 
 impl Template {
     fn of(frame: &[u8], generation: u8) -> Self {
-        Self { generation, bytes: frame[..frame.len().min(TEMPLATE_BYTES_MAX)].into() }
+        let (body, tail) = split_tail(frame);
+        let body = &body[..body.len().min(TEMPLATE_BYTES_MAX - TAIL_BYTES)];
+        Self { generation, bytes: [tail, body].concat().into() }
     }
 }
 
@@ -95,7 +92,7 @@ pub(crate) struct Packing {
     /// The lanes whose peers unpack.
     packers: BTreeMap<(NodeKey, Lane), Packer>,
     received: BTreeMap<(NodeKey, Lane), Vec<Template>>,
-    scratch: Vec<u8>,
+    codec: Codec,
 }
 
 impl Packing {
@@ -120,28 +117,15 @@ impl Packing {
         let Some((packer, flow_of)) = packer.zip(self.flow_of) else { return frame };
         let Some(flow) = flow_of(record) else { return frame };
         let kind = if is_transient(&frame) { PACKED_TRANSIENT } else { PACKED };
-        let head = |slot, generation| Head { slot, generation, bytes: frame.len() as u32 };
         let packed = if let Some(at) = packer.by_flow.get(&flow).copied() {
             let Slot { template, is_used, .. } = &mut packer.slots[usize::from(at)];
             *is_used = true;
-            compress(
-                kind,
-                head(at, template.generation),
-                &frame,
-                &template.bytes,
-                &mut self.scratch,
-            )
+            self.codec.compress([kind, at, template.generation], &frame, &template.bytes)
         } else if let Some(at) = packer.set_template(flow, &frame, self.now) {
-            let head = head(at, packer.slots[usize::from(at)].template.generation);
-            return Bytes::copy_from_slice(compress(
-                TEMPLATE,
-                head,
-                &frame,
-                &[],
-                &mut self.scratch,
-            ));
+            let head = [TEMPLATE, at, packer.slots[usize::from(at)].template.generation];
+            return Bytes::copy_from_slice(self.codec.compress(head, &frame, &[]));
         } else if frame.len() >= ALONE_BYTES_MIN {
-            compress(kind, head(TEMPLATES_MAX, 0), &frame, &[], &mut self.scratch)
+            self.codec.compress([kind, TEMPLATES_MAX, 0], &frame, &[])
         } else {
             return frame;
         };
@@ -159,21 +143,19 @@ impl Packing {
         let [kind @ (PACKED | PACKED_TRANSIENT | TEMPLATE), rest @ ..] = &frame[..] else {
             return Ok(frame);
         };
-        let (head, body) =
-            postcard::take_from_bytes::<Head>(rest).map_err(|_| UnpackError::Malformed)?;
-        let (templates, at) =
-            (self.received.entry((peer, lane)).or_default(), usize::from(head.slot));
-        if head.slot == TEMPLATES_MAX {
-            return decompress(head, body, &[]);
+        let [slot, generation, body @ ..] = rest else { return Err(UnpackError::Malformed) };
+        let (templates, at) = (self.received.entry((peer, lane)).or_default(), usize::from(*slot));
+        if *slot == TEMPLATES_MAX {
+            return self.codec.decompress(body, &[]);
         }
         if *kind == TEMPLATE {
-            let frame = decompress(head, body, &[])?;
+            let frame = self.codec.decompress(body, &[])?;
             templates.resize_with(templates.len().max(at + 1), Template::default);
-            templates[at] = Template::of(&frame, head.generation);
+            templates[at] = Template::of(&frame, *generation);
             return Ok(frame);
         }
-        let template = templates.get(at).filter(|it| it.generation == head.generation);
-        decompress(head, body, &template.ok_or(UnpackError::UnknownTemplate)?.bytes)
+        let template = templates.get(at).filter(|it| it.generation == *generation);
+        self.codec.decompress(body, &template.ok_or(UnpackError::UnknownTemplate)?.bytes)
     }
 }
 
@@ -210,27 +192,41 @@ fn lanes(peer: NodeKey, kind: LinkKind) -> impl Iterator<Item = (NodeKey, Lane)>
     Lane::ALL.into_iter().filter(move |lane| lane.link() == kind).map(move |lane| (peer, lane))
 }
 
-fn compress<'a>(
-    kind: u8,
-    head: Head,
-    frame: &[u8],
-    template: &[u8],
-    out: &'a mut Vec<u8>,
-) -> &'a [u8] {
-    out.clear();
-    out.put_u8(kind);
-    *out = postcard::to_extend(&head, std::mem::take(out)).expect("numbers can be encoded");
-    let start = out.len();
-    out.resize(start + get_maximum_output_size(frame.len()), 0);
-    let len = compress_into_with_dict(frame, &mut out[start..], template);
-    &out[..start + len.expect("there is room for the largest output")]
+fn split_tail(frame: &[u8]) -> (&[u8], &[u8]) {
+    frame.split_at(frame.len().saturating_sub(TAIL_BYTES))
 }
 
-fn decompress(head: Head, body: &[u8], template: &[u8]) -> Result<Bytes, UnpackError> {
-    let bytes = Some(head.bytes as usize).filter(|bytes| *bytes <= FRAME_BYTES_MAX);
-    let mut frame = vec![0; bytes.ok_or(UnpackError::Malformed)?];
-    let is_whole = decompress_into_with_dict(body, &mut frame, template).ok() == Some(frame.len());
-    (is_whole && is_message(&frame)).then(|| frame.into()).ok_or(UnpackError::Malformed)
+/// The memory that LZ4 works in.
+#[derive(Debug, Default)]
+struct Codec {
+    plain: Vec<u8>,
+    packed: Vec<u8>,
+    unpacked: Box<[u8]>,
+}
+
+impl Codec {
+    /// `head` is the kind of the packed frame, and the slot and generation of its template.
+    fn compress(&mut self, head: [u8; 3], frame: &[u8], template: &[u8]) -> &[u8] {
+        let (body, tail) = split_tail(frame);
+        self.plain.clear();
+        [tail, body].into_iter().for_each(|part| self.plain.extend_from_slice(part));
+        self.packed.clear();
+        self.packed.extend(head);
+        self.packed.resize(head.len() + get_maximum_output_size(frame.len()), 0);
+        let len = compress_into_with_dict(&self.plain, &mut self.packed[head.len()..], template);
+        &self.packed[..head.len() + len.expect("there is room for the largest output")]
+    }
+
+    fn decompress(&mut self, packed: &[u8], template: &[u8]) -> Result<Bytes, UnpackError> {
+        if self.unpacked.is_empty() {
+            self.unpacked = vec![0; FRAME_BYTES_MAX].into();
+        }
+        let len = decompress_into_with_dict(packed, &mut self.unpacked, template);
+        let plain = &self.unpacked[..len.map_err(|_| UnpackError::Malformed)?];
+        let (tail, body) = plain.split_at(plain.len().min(TAIL_BYTES));
+        let frame = Bytes::from([body, tail].concat());
+        is_message(&frame).then_some(frame).ok_or(UnpackError::Malformed)
+    }
 }
 
 #[cfg(test)]
@@ -286,7 +282,7 @@ mod tests {
     fn only_the_messages_of_one_flow_and_one_link_share_a_template() {
         let mut ends = Ends::new();
         assert!(ends.carry(1, &report(10)) > 70);
-        assert!(ends.carry(1, &report(20)) < 30);
+        assert!(ends.carry(1, &report(20)) < 40);
         assert!(ends.carry(2, &report(20)) > 70);
         let (packed, _) = ends.pack(1, &report(30), false);
         ends.receiver.link_down(PEER, LANE.link());
@@ -300,7 +296,7 @@ mod tests {
     fn more_flows_than_slots_keep_most_templates_and_new_ones_replace_old_ones() {
         let mut ends = Ends::new();
         let mut hits = |flows: std::ops::Range<u16>| {
-            flows.filter(|flow| ends.carry(*flow, &report(1)) < 30).count()
+            flows.filter(|flow| ends.carry(*flow, &report(1)) < 40).count()
         };
         let rounds = [0..400, 0..400, 0..400, 500..600, 500..600, 500..600, 500..600, 500..600];
         let hits = rounds.map(&mut hits);
@@ -319,11 +315,9 @@ mod tests {
 
     #[test]
     fn security_only_a_message_of_a_bounded_size_is_unpacked() {
-        let mut scratch = Vec::new();
         let large = Frame::Transient(vec![0; FRAME_BYTES_MAX].into()).encode();
         for frame in [large, Frame::Leaving.encode(), Bytes::from_static(&[PACKED]), Bytes::new()] {
-            let head = Head { slot: 0, generation: 1, bytes: frame.len() as u32 };
-            let packed = compress(TEMPLATE, head, &frame, &[], &mut scratch).to_vec();
+            let packed = Codec::default().compress([TEMPLATE, 0, 1], &frame, &[]).to_vec();
             let unpacked = Packing::default().unpack(PEER, LANE, packed.into());
             assert_eq!(unpacked, Err(UnpackError::Malformed));
         }

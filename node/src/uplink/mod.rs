@@ -195,6 +195,7 @@ impl Uplink {
             RowsRead(Done::Read(read)) => read,
             RowsRead(Done::Packed(job)) => return self.packing.handle_done(job),
         };
+        self.packing.read_ended(read.peer);
         if let Some(Some(stream)) = self.streams.get_mut(&read.stream) {
             stream.handle_rows((read.peer, read.run, read.from), read.rows, now);
         }
@@ -239,6 +240,7 @@ impl Uplink {
                 SenderOutput::Read { peer, from, rows_max, bytes_max } => {
                     let rows_max = rows_max.min(self.section.batch_rows_max);
                     let bytes_max = bytes_max.min(self.section.batch_bytes_max);
+                    self.packing.read_begun(peer);
                     self.begin_read((stream, peer), (from, run), rows_max, bytes_max);
                 }
                 SenderOutput::Trim { upto } => {

@@ -18,6 +18,8 @@ struct Link {
     /// `None` while a job has it.
     packer: Option<Packer>,
     waiting: Vec<Bytes>,
+    /// Batches that are being read. The others wait for them, and so share their packets.
+    reads: usize,
 }
 
 /// Frames of one link.
@@ -41,8 +43,12 @@ impl Packing {
     /// There is a new link to a peer that unpacks.
     pub(super) fn link_up(&mut self, peer: NodeKey) {
         self.links_begun += 1;
-        let link =
-            Link { number: self.links_begun, packer: Some(<_>::default()), waiting: Vec::new() };
+        let link = Link {
+            number: self.links_begun,
+            packer: Some(<_>::default()),
+            waiting: Vec::new(),
+            reads: 0,
+        };
         self.links.insert(peer, link);
     }
 
@@ -58,9 +64,18 @@ impl Packing {
         }
     }
 
+    pub(super) fn read_begun(&mut self, peer: NodeKey) {
+        self.links.entry(peer).and_modify(|link| link.reads += 1);
+    }
+
+    /// It may have begun on an earlier link.
+    pub(super) fn read_ended(&mut self, peer: NodeKey) {
+        self.links.entry(peer).and_modify(|link| link.reads = link.reads.saturating_sub(1));
+    }
+
     pub(super) fn poll_job(&mut self) -> Option<Job> {
         self.links.iter_mut().find_map(|(peer, link)| {
-            let packer = link.packer.take_if(|_| !link.waiting.is_empty())?;
+            let packer = link.packer.take_if(|_| !link.waiting.is_empty() && link.reads == 0)?;
             let frames = std::mem::take(&mut link.waiting);
             Some(Job { peer: *peer, link: link.number, packer, frames })
         })
@@ -92,6 +107,9 @@ mod tests {
         packing.link_down(peer);
         packing.link_up(peer);
         packing.push(peer, "first".into());
+        packing.read_begun(peer);
+        assert!(packing.poll_job().is_none());
+        packing.read_ended(peer);
         let first = packing.poll_job().unwrap();
         packing.push(peer, "second".into());
         packing.handle_done(old);

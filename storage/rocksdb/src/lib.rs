@@ -41,6 +41,4 @@ pub use open::Config;
 pub use profile::Profile;
 pub use store::RocksStore;
 pub use watch::DiskUse;
-#[doc(hidden)]
-pub use writer::wake_after_group;
 pub use writer::{Backlog, Completion, Refused, RefusedReason, Writer, WriterCounts, WriterHandle};

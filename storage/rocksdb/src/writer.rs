@@ -17,7 +17,6 @@
 
 mod commit;
 mod queue;
-mod wakes;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -30,7 +29,6 @@ use verge_storage::{Batch, Committed, Op, Promise, Store, StoreError};
 
 use self::commit::Committer;
 use self::queue::{Queue, Submission};
-pub use self::wakes::wake_after_group;
 
 /// The writer is behind while more than this weight is not committed: some two milliseconds of its work.
 const BEHIND_WEIGHT: u64 = 512 * 1024;

@@ -8,7 +8,6 @@ use verge_storage::{Batch, Committed, Op, Promise, Store, StoreError};
 
 use super::Shared;
 use super::queue::Submission;
-use super::wakes::as_group;
 use crate::courtesy::instant;
 use crate::settling::Settling;
 
@@ -80,7 +79,7 @@ impl Committer {
                 count(&batches, sync, shared);
                 assert_eq!(committed.len(), batches.len(), "a store answers every batch");
                 let all = group.into_iter().zip(committed.into_iter().skip(before));
-                as_group(|| all.for_each(|(it, committed)| complete(it, Ok(committed), shared)));
+                all.for_each(|(it, committed)| complete(it, Ok(committed), shared));
             }
             Err(error) => self.fail(group, batches, &error, shared),
         }
