@@ -6,3 +6,9 @@ use time::OffsetDateTime;
 pub(crate) fn now() -> OffsetDateTime {
     OffsetDateTime::now_utc()
 }
+
+/// The monotonic clock, for QUIC's timers.
+#[expect(clippy::disallowed_methods, reason = "this is where the crate reads the clock")]
+pub(crate) fn instant() -> std::time::Instant {
+    std::time::Instant::now()
+}

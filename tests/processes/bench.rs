@@ -46,6 +46,20 @@ fn messages_between_two_nodes_are_measured_beside_those_within_one() {
 }
 
 #[test]
+fn a_backhaul_is_measured_with_its_bytes_in_both_directions() {
+    let site = Site::new();
+    let mut command = site.verge(["bench", "--peers", "verge", "--only", "backhaul", "--quick"]);
+    let said = output_of(command.args(["--rounds", "1", "--seconds", "0.3"]));
+    let rows: Vec<_> = said.lines().filter(|line| line.starts_with("| Verge ")).collect();
+    assert_eq!(rows.len(), 2, "{said}");
+    for row in rows {
+        let cells: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
+        let [.., bytes, _p50, _p99, faults] = cells[..] else { panic!("{said}") };
+        assert!(bytes.parse::<f64>().is_ok_and(|bytes| bytes > 200.0) && faults == "0", "{said}");
+    }
+}
+
+#[test]
 fn messages_are_measured_over_every_transport() {
     let site = Site::new();
     let only = "tls-pairs-qos1-64KB,ws-pairs-qos1-64KB,quic-pairs-qos1-64KB";

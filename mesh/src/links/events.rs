@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 
 use super::lane_reader::LaneReaders;
 use super::link::Link;
+use crate::clock::instant;
 use crate::event::LinkEvent;
 use crate::quic::{Driver, RecvStream};
 use crate::stats::Counters;
@@ -202,7 +203,7 @@ impl LinkLoop {
             // What acknowledges its packet waits for the node's answer.
             return Poll::Ready(Some(event));
         }
-        if until.is_some_and(|until| until <= Instant::now()) {
+        if until.is_some_and(|until| until <= instant()) {
             return Poll::Ready(None);
         }
         self.driver.transmit(cx);

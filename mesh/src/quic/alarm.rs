@@ -13,6 +13,8 @@ use rustix::time::{
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+use crate::clock::instant;
+
 pub(super) struct Alarm {
     timer: AsyncFd<OwnedFd>,
     armed: Option<Instant>,
@@ -36,7 +38,7 @@ impl Alarm {
         if self.armed == Some(deadline) {
             return;
         }
-        let wait = deadline.saturating_duration_since(Instant::now());
+        let wait = deadline.saturating_duration_since(instant());
         let secs = i32::try_from(wait.as_secs()).unwrap_or(i32::MAX);
         let once = Itimerspec {
             it_interval: Timespec { tv_sec: 0, tv_nsec: 0 },
@@ -64,7 +66,7 @@ mod tests {
         let mut alarm = Alarm::new().unwrap();
         for (before, millis) in [(3_600_000, 5), (1, 20), (0, 1), (1, 0)] {
             let [before, deadline] =
-                [before, millis].map(|ms| Instant::now() + Duration::from_millis(ms));
+                [before, millis].map(|ms| instant() + Duration::from_millis(ms));
             poll_fn(|cx| {
                 alarm.wake_at(before, cx);
                 Poll::Ready(())
@@ -72,7 +74,7 @@ mod tests {
             .await;
             let woken = poll_fn(|cx| {
                 alarm.wake_at(deadline, cx);
-                if deadline <= Instant::now() { Poll::Ready(()) } else { Poll::Pending }
+                if deadline <= instant() { Poll::Ready(()) } else { Poll::Pending }
             });
             // The time limit must not be what wakes it.
             tokio::select! {

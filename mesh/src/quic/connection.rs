@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,6 +17,7 @@ use quinn_proto::{
 
 use super::schedule::Schedule;
 use super::stream::{RecvStream, SendStream};
+use crate::clock::instant;
 
 /// Writes to a connection's streams whenever the driver is about to send for it.
 pub(crate) trait Feed: Send {
@@ -77,7 +78,7 @@ impl Shared {
     pub(super) fn close(&self, code: VarInt, reason: &[u8]) {
         let mut state = self.state.lock();
         if state.error.is_none() {
-            state.quic.close(Instant::now(), code, Bytes::copy_from_slice(reason));
+            state.quic.close(instant(), code, Bytes::copy_from_slice(reason));
             state.end(ConnectionError::LocallyClosed);
             self.schedule();
         }

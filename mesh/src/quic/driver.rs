@@ -14,6 +14,7 @@ use quinn_proto::{ConnectionError, ConnectionHandle, DatagramEvent, EcnCodepoint
 use super::alarm::Alarm;
 use super::endpoint::{Shared, State};
 use super::timers::Timers;
+use crate::clock::instant;
 
 /// Most datagrams that a connection sends before the next has its turn, and in one system call.
 const TURN_DATAGRAMS: usize = 20;
@@ -95,7 +96,7 @@ impl Driver {
             std::array::from_fn(|_| slots.next().expect("there are so many"));
         let (mut metas, mut datagrams) = ([RecvMeta::default(); BATCH_SIZE], 0);
         while let Poll::Ready(count) = endpoint.socket.poll_receive(cx, &mut slots, &mut metas) {
-            let (mut state, now) = (endpoint.state.lock(), Instant::now());
+            let (mut state, now) = (endpoint.state.lock(), instant());
             for (meta, slot) in metas.iter().zip(&slots).take(count) {
                 for datagram in slot[..meta.len].chunks(meta.stride.max(1)) {
                     take_datagram(endpoint, &mut state, meta, copy_to(packet, datagram), now);
@@ -109,7 +110,7 @@ impl Driver {
                 break;
             }
         }
-        let now = Instant::now();
+        let now = instant();
         while let Some(id) = timers.pop_due(now) {
             let Some(conn) = endpoint.state.lock().connection(id) else { continue };
             let mut state = conn.state.lock();
@@ -138,7 +139,7 @@ impl Driver {
         let Some(conn) = self.endpoint.state.lock().connection(id) else { return 0 };
         let segments = self.endpoint.socket.transmit_segments_max().min(SEGMENTS_MAX);
         conn.is_scheduled.swap(false, Ordering::AcqRel);
-        let (mut state, now, mut datagrams) = (conn.state.lock(), Instant::now(), 0);
+        let (mut state, now, mut datagrams) = (conn.state.lock(), instant(), 0);
         state.feed();
         loop {
             self.outgoing.clear();

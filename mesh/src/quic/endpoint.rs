@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV6};
 use std::sync::Arc;
-use std::time::Instant;
 
 use parking_lot::Mutex;
 use quinn_proto::{
@@ -17,6 +16,7 @@ use super::connection::{self, Connection};
 use super::driver::Driver;
 use super::schedule::Schedule;
 use super::socket::Socket;
+use crate::clock::instant;
 
 /// Stands for no connection: it only wakes the driver.
 const NOBODY: ConnectionHandle = ConnectionHandle(usize::MAX);
@@ -123,7 +123,7 @@ impl Endpoint {
         if state.is_closed {
             return Err(ConnectError::EndpointStopping);
         }
-        let made = state.quic.connect(Instant::now(), config, addr, name)?;
+        let made = state.quic.connect(instant(), config, addr, name)?;
         Ok(self.0.insert(&mut state, made))
     }
 
@@ -206,7 +206,7 @@ impl Incoming {
         let attempt = self.attempt.take_if(|_| !state.is_closed);
         let attempt = attempt.ok_or(ConnectionError::LocallyClosed)?;
         let mut packet = Vec::new();
-        match state.quic.accept(*attempt, Instant::now(), &mut packet, None) {
+        match state.quic.accept(*attempt, instant(), &mut packet, None) {
             Ok(made) => Ok(self.endpoint.insert(&mut state, made)),
             Err(error) => {
                 error.response.iter().for_each(|it| self.endpoint.socket.respond(it, &packet));

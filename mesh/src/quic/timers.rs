@@ -40,10 +40,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::clock::instant;
 
     #[test]
     fn only_the_last_deadline_of_a_connection_counts() {
-        let (mut timers, start) = (Timers::default(), Instant::now());
+        let (mut timers, start) = (Timers::default(), instant());
         let at = |secs| start + Duration::from_secs(secs);
         for (id, deadline) in [(0, Some(1)), (7, Some(2)), (0, Some(3)), (2, Some(1)), (2, None)] {
             timers.set(ConnectionHandle(id), deadline.map(at));

@@ -13,6 +13,7 @@ use verge_storage::Promise;
 use super::interrupt;
 use super::net::poll::{MS, SEC, now};
 use super::settings::{Wanted, arguments};
+use super::workloads::backhaul::Meter;
 use crate::demo::cluster::ports::Ports;
 
 /// How long a broker may take to listen.
@@ -212,6 +213,9 @@ pub(super) struct Link {
     pub(super) listen: SocketAddr,
     /// The one that it finds: a node's address in the mesh; for a bridge, the one for clients.
     pub(super) other: Option<SocketAddr>,
+    /// Set if the link is a backhaul: the first broker is a server, and a bridge has TLS and carries both
+    /// directions. It is where a node of Verge has its admin API.
+    pub(super) backhaul: Option<SocketAddr>,
 }
 
 /// A broker that serves.
@@ -327,6 +331,35 @@ impl Broker {
         Ok(all)
     }
 
+    /// Starts a unit and its server, each with its usual durability. None if this broker is not told how to.
+    ///
+    /// # Errors
+    /// As [`Broker::start`].
+    pub(super) fn across_backhaul(
+        peer: Peer,
+        folder: &Path,
+        files: Option<&ServerFiles>,
+    ) -> Result<Option<([Self; 2], Meter)>, String> {
+        if !matches!(peer, Peer::Verge | Peer::Mosquitto) || files.is_none() {
+            return Ok(None);
+        }
+        let mut ports = Ports::new();
+        let mut start = |other| {
+            let mut take = || ports.take().map_err(|error| format!("{}: {error}", peer.name()));
+            let link = Link { listen: take()?, other, backhaul: Some(take()?) };
+            let manner = Manner { link: Some(link), ..Manner::default() };
+            Ok::<_, String>((link, Self::start(peer, folder, files, manner)?))
+        };
+        let (of_server, server) = start(None)?;
+        let other = if peer == Peer::Verge { Some(of_server.listen) } else { server.tls };
+        let (of_unit, unit) = start(other)?;
+        let meter = match peer == Peer::Verge {
+            true => of_unit.backhaul.map(Meter::Metrics),
+            false => other.map(Meter::Connection),
+        };
+        Ok(meter.map(|meter| ([unit, server], meter)))
+    }
+
     /// Two that speak to each other, and the first one's address in the mesh.
     fn linked(
         peer: Peer,
@@ -336,7 +369,7 @@ impl Broker {
     ) -> Result<([Self; 2], SocketAddr), String> {
         let mut start = |other| {
             let listen = ports.take().map_err(|error| format!("{}: {error}", peer.name()))?;
-            let manner = Manner { link: Some(Link { listen, other }), ..manner };
+            let manner = Manner { link: Some(Link { listen, other, backhaul: None }), ..manner };
             Ok::<_, String>((listen, Self::start(peer, folder, None, manner)?))
         };
         let (mesh, first) = start(None)?;

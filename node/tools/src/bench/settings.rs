@@ -76,7 +76,9 @@ pub(super) fn arguments(peer: Peer, wanted: &Wanted<'_>) -> io::Result<Vec<Strin
         }
         Peer::Verge => {
             let (tcp, tls_url) = (format!("tcp://{addr}"), format!("tls://{secure}"));
-            let mut args = owned(&["run", "--listen", &tcp, "--admin", "127.0.0.1:0"]);
+            let admin = link.and_then(|link| link.backhaul);
+            let admin = admin.map_or_else(|| "127.0.0.1:0".to_owned(), |addr| addr.to_string());
+            let mut args = owned(&["run", "--listen", &tcp, "--admin", &admin]);
             if let Some(files) = tls {
                 let cert = format!("tls.cert={}", files.cert.display());
                 let key = format!("tls.key={}", files.key.display());
@@ -97,7 +99,10 @@ pub(super) fn arguments(peer: Peer, wanted: &Wanted<'_>) -> io::Result<Vec<Strin
             if let Some(promise) = promise {
                 args.extend(owned(&["--set", &format!("storage.promise={promise}")]));
             }
-            if let Some(Link { listen, other }) = link {
+            if let Some(Link { listen, other, backhaul }) = link {
+                if backhaul.is_some() && other.is_none() {
+                    args.extend(owned(&["--set", "node.role=regional"]));
+                }
                 let (id, listen) = (format!("node-{}", listen.port()), listen.to_string());
                 args.extend(owned(&["--node-id", &id, "--mesh-listen", &listen]));
                 args.extend(owned(&["--set", "mesh.dev=true"]));
@@ -133,8 +138,12 @@ pub(super) fn arguments(peer: Peer, wanted: &Wanted<'_>) -> io::Result<Vec<Strin
                     "listener {port} 127.0.0.1\nprotocol websockets\nsocket_domain ipv4\n"
                 );
             }
-            if let Some(other) = link.and_then(|link| link.other) {
-                text += &format!("connection other\naddress {other}\ntopic # out 2\n");
+            if let Some(Link { other: Some(other), backhaul, .. }) = link {
+                text += &format!("connection other\naddress {other}\n");
+                text += &match tls.filter(|_| backhaul.is_some()) {
+                    Some(tls) => format!("bridge_cafile {}\ntopic # both 1\n", tls.cert.display()),
+                    None => "topic # out 2\n".to_owned(),
+                };
             }
             fs::write(&file, text)?;
             let mut args = owned(&["-c", &path]);

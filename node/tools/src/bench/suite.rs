@@ -18,6 +18,7 @@ use super::report::{Figures, Results};
 use super::run::Timing;
 use super::together::await_link;
 use super::work::{Kind, Work};
+use super::workloads::backhaul::{self, Direction};
 use super::workloads::conns::{self, Security};
 use super::workloads::durable::{self, Watched};
 use super::workloads::{crowd, fleet, held, overload, roam, store, subs};
@@ -70,6 +71,7 @@ impl Suite {
                 self.peers.iter().filter_map(of).collect()
             }
             Kind::Roam { .. }
+            | Kind::Backhaul(_)
             | Kind::Idle(..)
             | Kind::Held(..)
             | Kind::Subscribe { .. }
@@ -101,11 +103,15 @@ impl Suite {
         if let Kind::Roam { promise, sessions, rate } = *kind {
             return self.roam(promise, sessions, rate, peer);
         }
+        if let Kind::Backhaul(direction) = *kind {
+            return self.backhaul(direction, peer);
+        }
         let broker = Broker::start(peer, &self.folder, self.files.as_ref(), kind.manner())?;
         let (pids, plain) = (broker.pids(), self.plain(&broker));
         let figures = match kind {
             Kind::Exchange(..)
             | Kind::Hop(_)
+            | Kind::Backhaul(_)
             | Kind::Churn(_)
             | Kind::Roam { .. }
             | Kind::Fleet { .. } => Ok(None),
@@ -197,6 +203,17 @@ impl Suite {
                 .push("verge-cloud is not beside verge, so the outbox was not sent".into());
         }
         Ok(Some(figures))
+    }
+
+    fn backhaul(&self, direction: Direction, peer: Peer) -> Result<Option<Figures>, String> {
+        let pair = Broker::across_backhaul(peer, &self.folder, self.files.as_ref())?;
+        let Some(([unit, server], meter)) = pair else { return Ok(None) };
+        let targets = [self.plain(&unit), self.plain(&server)];
+        let found = await_link(unit.addr, &targets[1]).and_then(|()| {
+            let pids = [unit.pids(), server.pids()].concat();
+            backhaul::run(targets.each_ref(), direction, meter, self.timing, &pids)
+        });
+        found.map(Some).map_err(|error| error.to_string())
     }
 
     /// Sessions go from one node to the other: no other broker's do.

@@ -6,6 +6,7 @@ use verge_storage::Promise;
 
 use super::flow::{Exchange, Shape};
 use super::peers::Manner;
+use super::workloads::backhaul::Direction;
 use super::workloads::conns::Security;
 
 /// One piece of work.
@@ -25,6 +26,8 @@ pub(super) enum Kind {
     Exchange(Exchange, Scheme),
     /// From one broker to another, beside the same within one.
     Hop(Exchange),
+    /// Sparse messages between a unit and its server.
+    Backhaul(Direction),
     /// Sessions that go from one node to another, so many a second.
     Roam { promise: Promise, sessions: usize, rate: u32 },
     /// Connections that stay.
@@ -65,6 +68,7 @@ impl Kind {
             | Self::Storm { .. } => Some(Promise::Synced),
             Self::Exchange(..)
             | Self::Hop(_)
+            | Self::Backhaul(_)
             | Self::Roam { .. }
             | Self::Idle(..)
             | Self::Held(..)
@@ -147,6 +151,9 @@ pub(super) fn list(quick: bool) -> Vec<Work> {
     for qos in QoS::ALL {
         let kind = Kind::Hop(exchange(Shape::Pairs, qos, 64));
         list.push(work(format!("hop-qos{}-64B", qos.bits()), kind));
+    }
+    for (direction, name) in [(Direction::Reports, "reports"), (Direction::Commands, "commands")] {
+        list.push(work(format!("backhaul-{name}"), Kind::Backhaul(direction)));
     }
     let (sessions, rate) = (if quick { 2_000 } else { 10_000 }, 1_000);
     for promise in [Promise::Buffered, Promise::Synced] {

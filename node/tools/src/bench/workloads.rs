@@ -1,5 +1,6 @@
 //! The workloads other than plain message exchanges.
 
+pub(crate) mod backhaul;
 pub(crate) mod conns;
 pub(crate) mod crowd;
 pub(crate) mod durable;

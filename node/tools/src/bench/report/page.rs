@@ -33,6 +33,8 @@ At QoS 0, and where the generator's thread was the limit or waited for a core, w
 which is a remark and no fault.
 In the work named `hop` subscribers are at one broker and publishers at another: two nodes of a mesh, or two brokers with a \
 bridge. CPU is that of both; `at one broker` is the same exchange within one of them.
+In the work named `backhaul` 100 vehicles at a unit and a back end at its server exchange 200 messages of 200 random bytes a second, \
+over a mesh link or a bridge with TLS; its bytes are those of IP packets in both directions.
 In the work named `roam` clients with sessions leave one node of a mesh and come to another, a thousand a second, with three messages of QoS 2 \
 waiting for each; a session that is not there, and a message that is lost or doubled, is a fault. No other broker here takes a session along.
 `bytes written` are those that the process caused to be written to disk.
