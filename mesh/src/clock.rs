@@ -1,4 +1,4 @@
-//! This crate's only access to the wall clock, used for certificate validity and to align congestion checks.
+//! This crate's only access to clocks. The wall clock serves certificate validity, and aligns congestion checks.
 
 use time::OffsetDateTime;
 

@@ -76,6 +76,8 @@ impl Feed for LaneWriters {
                 fed = Fed::MayHaveMore;
             }
         }
+        // The hello has room beyond both, or a backlog would keep the peer from reading anything.
+        quic.set_send_window(ahead * (LANES_PER_LINK as u64 + 1));
         fed
     }
 }

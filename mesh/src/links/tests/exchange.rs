@@ -217,3 +217,30 @@ async fn a_lost_bulk_link_comes_back_while_the_fast_one_stands() {
     }
     exchange(&a, "a", &mut b, "b").await;
 }
+
+#[tokio::test]
+async fn a_loop_that_does_its_own_io_says_hello_ahead_of_its_backlog() {
+    let authority = Authority::new();
+    let (a, mut own) = Links::bind_for_loop(authority.config("a")).unwrap();
+    let mut b = authority.node("b");
+    assert!(a.dial(b.addr(), None));
+    let sending = async {
+        loop {
+            let event = own.recv(crate::Wanted::All, None).await;
+            if let Some(LinkEvent::Up { kind: LinkKind::Bulk, .. }) = event {
+                a.hello(key("b"), LinkKind::Bulk, said(LinkKind::Bulk)).unwrap();
+                for _ in 0..6_000 {
+                    a.send(key("b"), Lane::Telemetry, vec![0; 1_000].into()).unwrap();
+                }
+            }
+        }
+    };
+    let receiving = async {
+        while !matches!(b.next().await, LinkEvent::Hello { .. }) {}
+        assert!(a.queued_bytes(key("b"), Lane::Telemetry) > 3_000_000);
+        for _ in 0..6_000 {
+            assert_eq!(b.frame().await.2.len(), 1_000);
+        }
+    };
+    tokio::select! { () = sending => {}, () = receiving => {} }
+}

@@ -100,12 +100,16 @@ impl Hub {
         held[Part::Unrouted] = shared.unrouted.messages() + shared.late.unrouted();
         held[Part::Forwarded] += self.lending.as_ref().map_or(0, |lending| lending.aside());
         for log in shared.store().logs()? {
-            let part = match log {
+            // Rows that a peer has taken stay until the next commit.
+            let (part, taken) = match log {
                 LogKey::Forward { class: Class::Copies, .. } => continue,
-                LogKey::Forward { .. } => Part::Forwarded,
-                LogKey::Outbox { .. } => Part::Outbox,
+                LogKey::Forward { peer, class } => {
+                    (Part::Forwarded, self.core.passed_on(peer, class))
+                }
+                LogKey::Outbox { .. } => (Part::Outbox, 0),
             };
-            held[part] += shared.store().log_bounds(log)?.len();
+            let rows = shared.store().log_bounds(log)?;
+            held[part] += rows.next.saturating_sub(rows.first.max(taken + 1));
         }
         let in_work_queues = shared.work.held.lock().messages.iter().sum();
         held[Part::Queued] =
