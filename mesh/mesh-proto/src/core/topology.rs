@@ -328,6 +328,8 @@ impl MeshCore {
                 let has_changed = leaves.topology.unversioned.remove(&peer);
                 self.follow_changed_members(now);
                 if has_changed {
+                    // A neighbour that was told of it with the earlier version still takes it for a peer.
+                    self.pair_again(peer);
                     self.announce_change(peer);
                 } else if is_news && is_unit && self.serves_leaves() {
                     self.list_to_all(peer);
