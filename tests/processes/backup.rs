@@ -11,6 +11,7 @@ use crate::background::beside;
 use crate::book::{Received, Sent};
 use crate::client::Client;
 use crate::faults::full::Mount;
+use crate::noise::noise;
 use crate::programs::{output_of, refusal_of};
 use crate::site::Site;
 use crate::time::{SOON, millis, now, pause};
@@ -152,7 +153,7 @@ fn a_backup_is_no_data_directory_and_says_where_there_was_no_room_for_it() {
     let mut publisher = Client::v5("publisher");
     publisher.connect(node.mqtt);
     for number in 0..40 {
-        let noise: String = (0..60_000_u32).map(|at| noise_at(number * 60_000 + at)).collect();
+        let noise = noise(number, 60_000);
         publisher.publish_with(&format!("signs/{number}"), &noise, QoS::AtLeastOnce, true);
         publisher.settle();
     }
@@ -162,12 +163,6 @@ fn a_backup_is_no_data_directory_and_says_where_there_was_no_room_for_it() {
     assert!(said.contains("was not written") && said.contains("No space left"), "{said}");
     assert!(!said.contains("--data-dir"), "it is not the node's disk that is full: {said}");
     node.balances();
-}
-
-/// Text that does not compress well.
-fn noise_at(place: u32) -> char {
-    let mixed = place.wrapping_mul(0x9e37_79b9) ^ (place >> 7).wrapping_mul(0x85eb_ca6b);
-    char::from(33 + u8::try_from((mixed >> 13) % 94).expect("below 94"))
 }
 
 #[test]

@@ -45,6 +45,7 @@ mod mesh;
 mod moves;
 mod names;
 mod node;
+mod noise;
 mod operate;
 mod paho;
 mod parked;

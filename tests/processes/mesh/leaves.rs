@@ -5,6 +5,7 @@ use verge_mqtt_proto::QoS::{AtLeastOnce, AtMostOnce};
 use super::custody::{publish, receive, subscriber};
 use crate::client::Client;
 use crate::node::{Node, linked};
+use crate::noise::noise;
 use crate::site::Site;
 use crate::time::{millis, pause, until};
 
@@ -149,7 +150,7 @@ fn a_unit_serves_no_outdated_copy_of_a_value_that_has_grown_beyond_its_room() {
 fn unwanted_qos_0_stays_at_its_unit_until_another_node_subscribes() {
     let site = Site::new();
     let [_r, a, b, _c] = region(&site, []);
-    let (mut station, payload) = (client("station", &a), "x".repeat(10_000));
+    let (mut station, payload) = (client("station", &a), noise(0, 10_000));
     station.subscribe("cam/#", AtMostOnce);
     let mut number = 0;
     let mut send = || {

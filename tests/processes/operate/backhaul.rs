@@ -4,6 +4,7 @@ use verge_mqtt_proto::QoS;
 
 use crate::client::Client;
 use crate::node::{Node, linked, routed};
+use crate::noise::noise;
 use crate::site::Site;
 use crate::time::{millis, now, pause, until};
 
@@ -24,8 +25,8 @@ fn the_traffic_of_a_month_is_shown_at_the_desk_and_outlasts_a_restart() {
     app.subscribe("report", QoS::AtLeastOnce);
     routed(&unit, "report", &desk);
     vehicle.connect(unit.mqtt);
-    for _ in 0..20 {
-        vehicle.publish("report", &"x".repeat(100_000), QoS::AtLeastOnce);
+    for number in 0..20 {
+        vehicle.publish("report", &noise(number, 100_000), QoS::AtLeastOnce);
         vehicle.settle();
         app.next();
     }

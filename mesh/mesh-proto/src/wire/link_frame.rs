@@ -20,9 +20,9 @@ const NEIGHBOURS: u8 = 55;
 const TOPOLOGY: u8 = 56;
 const HELD_GRANTS: u8 = 57;
 // These are [unpacked](crate::packing) before they are decoded, and only sent to nodes that do that.
-pub(crate) const PACKED: u8 = 58;
-pub(crate) const PACKED_TRANSIENT: u8 = 59;
-pub(crate) const TEMPLATE: u8 = 60;
+pub(crate) const PACKED: u8 = 61;
+pub(crate) const PACKED_TRANSIENT: u8 = 62;
+pub(crate) const TEMPLATE: u8 = 63;
 
 /// A step of the exchange in `core/new_disk.rs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,5 +132,12 @@ mod tests {
             assert_eq!(LinkFrame::decode(bytes.into()), Ok(Some(frame)));
         }
         assert_eq!(LinkFrame::decode(Bytes::from_static(&[CHANNEL])), Ok(None));
+    }
+
+    #[test]
+    fn no_other_frame_has_a_packed_kind() {
+        for kind in [PACKED, PACKED_TRANSIENT, TEMPLATE] {
+            assert_eq!(LinkFrame::decode(vec![kind, 0, 0].into()), Ok(None), "{kind}");
+        }
     }
 }
