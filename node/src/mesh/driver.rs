@@ -7,7 +7,7 @@ mod send;
 mod store;
 mod wake;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
@@ -112,6 +112,8 @@ pub(super) struct Driver {
     commits: VecDeque<Commit>,
     /// When trims that no other commit has taken along get one of their own.
     trims_due: Option<Millis>,
+    /// The members whose coming was logged.
+    members_up: BTreeSet<NodeKey>,
     /// Who asked for the owner of a session, by the hub's number.
     finding: BTreeMap<u64, oneshot::Sender<Found>>,
     next_find: u64,
@@ -183,6 +185,7 @@ impl Driver {
             busy_since: None,
             commits: VecDeque::new(),
             trims_due: None,
+            members_up: BTreeSet::new(),
             finding: BTreeMap::new(),
             next_find: 0,
             stopping: false,
@@ -529,15 +532,20 @@ impl Driver {
                     peer = %info.node_id, role = %info.role, region = info.region,
                     addr = %info.mesh_addr, "member up"
                 );
+                self.members_up.insert(info.key());
                 if info.role == Role::Cloud {
                     self.uplink.add_peer(info.key());
                 }
                 self.view_is_old();
             }
             HubOutput::MemberDown(node) => {
-                match self.hub.core().is_away_for_change(node.key(), now.mono) {
-                    true => tracing::info!(peer = %node, "member down"),
-                    false => tracing::warn!(peer = %node, "member down"),
+                if !self.members_up.remove(&node.key()) {
+                    // A peer has told of it, and it counts as down until this node has met it.
+                    tracing::debug!(peer = %node, "member not yet reached");
+                } else if self.hub.core().is_away_for_change(node.key(), now.mono) {
+                    tracing::info!(peer = %node, "member down");
+                } else {
+                    tracing::warn!(peer = %node, "member down");
                 }
                 self.view_is_old();
             }
