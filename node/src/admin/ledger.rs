@@ -6,11 +6,13 @@
 pub mod mesh;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::extract::{Query as UrlQuery, State};
 use axum::http::{Method, StatusCode};
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{AnyOfBuilder, Schema};
 use utoipa::{PartialSchema, ToSchema};
@@ -22,12 +24,15 @@ use verge_mqtt_proto::session::Held;
 use verge_service::admin::guard::{Caller, Standing};
 use verge_service::admin::page::ApiError;
 use verge_service::admin::remote::Call;
-use verge_storage::{Family, LogBounds, LogKey};
+use verge_storage::{Batch, Family, LogBounds, LogKey, Promise, StoreError};
 
 use self::mesh::MeshLedgerAnswer;
 use super::mesh_wide::{GATHER_TIMEOUT, NodeQuery, ScopeQuery};
 use super::{Admin, Shared};
 use crate::mesh::view::{MemberView, MeshView};
+
+/// How long the ledger waits for deferred trims. It also answers while the disk hangs.
+const TRIMS_WITHIN: Duration = Duration::from_millis(250);
 
 /// Sessions named for holding the most, by messages and by bytes: what fits a screen.
 pub const HOLDERS_MAX: usize = 10;
@@ -344,6 +349,28 @@ impl Admin {
         Ok(held)
     }
 
+    /// The bounds of all logs, without rows that peers have taken and whose trims wait for another commit.
+    async fn trimmed_logs(&self) -> Result<Vec<(LogKey, LogBounds)>, StoreError> {
+        let read = || -> Result<Vec<_>, StoreError> {
+            let bounds = |log| Ok((log, self.store.log_bounds(log)?));
+            self.store.logs()?.into_iter().map(bounds).collect()
+        };
+        let logs = read()?;
+        if !logs.iter().any(|(log, rows)| matches!(log, LogKey::Forward { .. }) && !rows.is_empty())
+        {
+            return Ok(logs);
+        }
+        let (done, committed) = oneshot::channel();
+        let completion = Box::new(move |_| {
+            // The ledger may have stopped waiting.
+            let _ = done.send(());
+        });
+        if self.writer.submit(Batch::new(), Promise::Buffered, completion).is_ok() {
+            let _ = tokio::time::timeout(TRIMS_WITHIN, committed).await;
+        }
+        read()
+    }
+
     /// The books of this node.
     pub(super) async fn ledger(&self) -> Result<LedgerAnswer, ApiError> {
         let (is_counting, queues) = (self.shared.parked.is_counting(), self.queue_status().await?);
@@ -355,12 +382,9 @@ impl Admin {
             .filter_map(|answer| if let Answer::Holders(list) = answer { Some(list) } else { None })
             .flatten()
             .collect();
-        let failed = |error: verge_storage::StoreError| {
-            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
-        };
-        let logs = self.store.logs().map_err(failed)?;
-        let bounds = |log| Ok((log, self.store.log_bounds(log)?));
-        let logs = logs.into_iter().map(bounds).collect::<Result<_, _>>().map_err(failed)?;
+        let failed =
+            |error: StoreError| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
+        let logs = self.trimmed_logs().await.map_err(failed)?;
         let sizes = self.store.sizes().map_err(failed)?;
         let queue = sizes.into_iter().find(|size| size.family == Family::Queue);
         let facts = Facts {

@@ -95,7 +95,7 @@ pub struct Admin {
     pub store: Arc<dyn Store>,
     /// The same, as what lies on a disk.
     pub disk: Arc<RocksStore>,
-    /// The writer, for its counts.
+    /// The writer of that store.
     pub writer: WriterHandle,
     /// Whether the node serves.
     pub ready: Arc<AtomicBool>,
