@@ -11,6 +11,7 @@
 //! side, sending resumes from the number in the table. [`sink::TableWriter`] states that contract,
 //! [`delta`] implements it with Delta Lake tables, and `verge_mesh_proto::uplink` has the protocol.
 
+mod acks;
 pub mod admin;
 pub mod app;
 pub mod backup;

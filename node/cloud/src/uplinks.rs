@@ -20,8 +20,9 @@ use verge_mesh_proto::{LinkKind, Output};
 use verge_model::{Incarnation, Millis, NodeKey};
 use verge_runtime::clock::Clock;
 use verge_service::admin::remote::Inbox;
-use verge_service::mesh::uplink_history::Unpacker;
+use verge_service::mesh::uplink_packing::Unpacker;
 
+use crate::acks::Acks;
 use crate::leases::{self, Gate, Held};
 use crate::member::{Member, MemberError, MemberEvent};
 use crate::sinks::Sinks;
@@ -52,6 +53,7 @@ pub struct Uplinks {
     member: Member,
     receiver: Receiver,
     unpackers: BTreeMap<NodeKey, Unpacker>,
+    acks: Acks,
     sink: SinkHandle,
     clock: Clock,
     node: NodeView,
@@ -89,6 +91,7 @@ impl Uplinks {
             member,
             receiver,
             unpackers: BTreeMap::new(),
+            acks: Acks::default(),
             sink,
             clock,
             node,
@@ -165,13 +168,16 @@ impl Uplinks {
             Ok(drained) => drained?,
             Err(_) => tracing::warn!("held batches were not committed in time; nodes keep them"),
         }
+        self.acks.handle_timeout(Millis(u64::MAX));
+        self.perform();
         self.member.leave().await;
         Ok(())
     }
 
     /// One event and all it causes. Cancelling it between events loses nothing.
     async fn turn(&mut self) -> Result<(), UplinksError> {
-        let deadline = self.receiver.poll_timeout().map(|due| self.clock.instant_of(due));
+        let due = self.receiver.poll_timeout().into_iter().chain(self.acks.poll_timeout()).min();
+        let deadline = due.map(|due| self.clock.instant_of(due));
         let timer = async {
             match deadline {
                 Some(deadline) => sleep_until(deadline.into()).await,
@@ -184,14 +190,16 @@ impl Uplinks {
                 self.on_answer(answer.ok_or(UplinksError::SinkEnded)?);
             }
             Some((peer, frame)) = OptionFuture::from(self.sinks.as_mut().map(Sinks::answer)) => {
-                // Without a link the node offers its log again when there is one.
-                let _ = self.member.core_mut().send_uplink(peer, frame);
+                self.acks.handle_answer(peer, frame, self.clock.now().mono);
             }
             Some(Some((peer, frame))) = OptionFuture::from(self.admin.as_mut().map(|it| it.1.recv())) => {
                 self.member.core_mut().send_admin(peer, frame);
             }
             () = self.gate.changed() => self.begin(),
-            () = timer => self.receiver.handle_timeout(self.clock.now()),
+            () = timer => {
+                self.receiver.handle_timeout(self.clock.now());
+                self.acks.handle_timeout(self.clock.now().mono);
+            }
         }
         self.perform();
         Ok(())
@@ -208,6 +216,7 @@ impl Uplinks {
     }
 
     fn on_unpacked(&mut self, from: NodeKey, bytes: Bytes) {
+        self.acks.handle_received(from, &bytes);
         if self.open && !self.sinks.as_ref().is_some_and(|sinks| sinks.take(from, &bytes)) {
             let screened = crate::origin_check::screened(self.member.core().grants(), from, bytes);
             self.on_frame(from, &screened);
@@ -246,6 +255,7 @@ impl Uplinks {
             MemberEvent::Core(output) => self.on_output(*output),
             MemberEvent::Unlinked { peer, kind: LinkKind::Bulk } => {
                 self.unpackers.remove(&peer.key());
+                self.acks.handle_link_down(peer.key());
                 Ok(())
             }
             // A node that has a new link offers its logs.
@@ -257,7 +267,7 @@ impl Uplinks {
         match output {
             Output::Uplink { from, bytes } => {
                 match self.unpackers.entry(from).or_default().unpack(bytes) {
-                    Ok(bytes) => self.on_unpacked(from, bytes),
+                    Ok(frames) => frames.into_iter().for_each(|it| self.on_unpacked(from, it)),
                     Err(error) => tracing::warn!(node = %from, %error, "uplink frame skipped"),
                 }
             }
@@ -346,8 +356,7 @@ impl Uplinks {
         while let Some(output) = self.receiver.poll_output() {
             match output {
                 ReceiverOutput::Send { peer, frame } => {
-                    // Without a link the node offers its log again when there is one.
-                    let _ = self.member.core_mut().send_uplink(peer, frame);
+                    self.acks.handle_answer(peer, frame, self.clock.now().mono);
                 }
                 ReceiverOutput::Load { stream, origin_id, name } => {
                     let request = Request::Load { stream, origin_id, table: name };
@@ -365,6 +374,10 @@ impl Uplinks {
                     tracing::warn!(node = %from, reason, "uplink frame refused");
                 }
             }
+        }
+        while let Some((peer, frame)) = self.acks.poll_frame() {
+            // Without a link the node offers its log again when there is one.
+            let _ = self.member.core_mut().send_uplink(peer, frame);
         }
     }
 

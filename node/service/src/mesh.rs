@@ -5,4 +5,4 @@ pub mod leaves;
 pub mod links;
 pub mod names;
 #[doc(hidden)]
-pub mod uplink_history;
+pub mod uplink_packing;

@@ -73,7 +73,7 @@ pub struct Uplink {
     /// Those that take the principal with a row's ClientId.
     with_principals: BTreeSet<NodeKey>,
     packing: Packing,
-    /// The time of the latest input, for the history.
+    /// The time of the latest input, for packing.
     now: Millis,
     runs: Runs,
     section: UplinkSection,
@@ -154,6 +154,9 @@ impl Uplink {
         };
         let number = frame.stream().stream;
         if let Some(Some(stream)) = self.streams.get_mut(&number) {
+            if let Frame::Ack { stream, last } = frame {
+                self.packing.handle_ack(from, stream, last);
+            }
             stream.handle_frame(
                 (from, &frame),
                 || self.runs.join(&*self.store, number).is_ok(),
@@ -203,13 +206,15 @@ impl Uplink {
 
     /// Does what is due.
     pub fn handle_timeout(&mut self, now: Now) {
+        self.now = now.mono;
         self.all().for_each(|stream| stream.handle_timeout(now));
     }
 
     /// When [`Uplink::handle_timeout`] wants to be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {
-        self.streams.values().flatten().filter_map(Stream::poll_timeout).min()
+        let streams = self.streams.values().flatten().filter_map(Stream::poll_timeout);
+        streams.chain(self.packing.poll_timeout()).min()
     }
 
     /// The streams that wait for their batch to fill, and will look at new rows when that is over.
@@ -295,7 +300,7 @@ impl Uplink {
     }
 
     fn begin_packing(&mut self) {
-        while let Some(job) = self.packing.poll_job() {
+        while let Some(job) = self.packing.poll_job(self.now) {
             let (done, now) = (self.read.clone(), self.now);
             tokio::task::spawn_blocking(move || {
                 // The receiver is gone only when the node goes down.

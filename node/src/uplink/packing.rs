@@ -1,10 +1,12 @@
-//! [Packs](verge_service::mesh::uplink_history) each link's frames in order, on a thread that may block.
+//! [Packs](verge_service::mesh::uplink_packing) each link's frames in order, on a thread that may block.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem::take;
 
 use bytes::Bytes;
+use verge_mesh_proto::uplink::StreamKey;
 use verge_model::{Millis, NodeKey};
-use verge_service::mesh::uplink_history::Packer;
+use verge_service::mesh::uplink_packing::Packer;
 
 #[derive(Default)]
 pub(super) struct Packing {
@@ -20,6 +22,20 @@ struct Link {
     waiting: Vec<Bytes>,
     /// Batches that are being read. The others wait for them, and so share their packets.
     reads: usize,
+    /// Acknowledgements that the packer has not heard of.
+    acked: BTreeMap<StreamKey, u64>,
+}
+
+impl Link {
+    /// When the packer stops holding rows back. A read that is under way ends with a job anyway.
+    fn poll_timeout(&self) -> Option<Millis> {
+        self.packer.as_ref().filter(|_| self.reads == 0)?.poll_timeout()
+    }
+
+    fn has_work(&self, now: Millis) -> bool {
+        let is_due = self.poll_timeout().is_some_and(|due| due <= now || !self.acked.is_empty());
+        is_due || (self.reads == 0 && !self.waiting.is_empty())
+    }
 }
 
 /// Frames of one link.
@@ -28,13 +44,12 @@ pub(super) struct Job {
     link: u64,
     packer: Packer,
     frames: Vec<Bytes>,
+    acked: BTreeMap<StreamKey, u64>,
 }
 
 impl Job {
     pub(super) fn run(mut self, now: Millis) -> Self {
-        for frame in &mut self.frames {
-            *frame = self.packer.pack(std::mem::take(frame), now);
-        }
+        self.frames = self.packer.pack(self.frames, &self.acked, now);
         self
     }
 }
@@ -48,6 +63,7 @@ impl Packing {
             packer: Some(<_>::default()),
             waiting: Vec::new(),
             reads: 0,
+            acked: BTreeMap::new(),
         };
         self.links.insert(peer, link);
     }
@@ -73,15 +89,25 @@ impl Packing {
         self.links.entry(peer).and_modify(|link| link.reads = link.reads.saturating_sub(1));
     }
 
-    pub(super) fn poll_job(&mut self) -> Option<Job> {
-        self.links.iter_mut().find_map(|(peer, link)| {
-            let packer = link.packer.take_if(|_| !link.waiting.is_empty() && link.reads == 0)?;
-            let frames = std::mem::take(&mut link.waiting);
-            Some(Job { peer: *peer, link: link.number, packer, frames })
+    pub(super) fn handle_ack(&mut self, peer: NodeKey, stream: StreamKey, last: u64) {
+        if let Some(link) = self.links.get_mut(&peer) {
+            link.acked.insert(stream, last);
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Millis> {
+        self.links.values().filter_map(Link::poll_timeout).min()
+    }
+
+    pub(super) fn poll_job(&mut self, now: Millis) -> Option<Job> {
+        self.links.iter_mut().filter(|(_, link)| link.has_work(now)).find_map(|(peer, link)| {
+            let packer = link.packer.take()?;
+            let (frames, acked) = (take(&mut link.waiting), take(&mut link.acked));
+            Some(Job { peer: *peer, link: link.number, packer, frames, acked })
         })
     }
 
-    pub(super) fn handle_done(&mut self, Job { peer, link, packer, frames }: Job) {
+    pub(super) fn handle_done(&mut self, Job { peer, link, packer, frames, .. }: Job) {
         if let Some(link) = self.links.get_mut(&peer).filter(|it| it.number == link) {
             link.packer = Some(packer);
             self.ready.extend(frames.into_iter().map(|frame| (peer, frame)));
@@ -103,19 +129,19 @@ mod tests {
         let (mut packing, peer) = (Packing::default(), NodeKey(1));
         packing.link_up(peer);
         packing.push(peer, "old".into());
-        let old = packing.poll_job().unwrap();
+        let old = packing.poll_job(Millis(0)).unwrap();
         packing.link_down(peer);
         packing.link_up(peer);
         packing.push(peer, "first".into());
         packing.read_begun(peer);
-        assert!(packing.poll_job().is_none());
+        assert!(packing.poll_job(Millis(0)).is_none());
         packing.read_ended(peer);
-        let first = packing.poll_job().unwrap();
+        let first = packing.poll_job(Millis(0)).unwrap();
         packing.push(peer, "second".into());
         packing.handle_done(old);
-        assert!(packing.poll_job().is_none());
+        assert!(packing.poll_job(Millis(0)).is_none());
         packing.handle_done(first);
-        let second = packing.poll_job().unwrap();
+        let second = packing.poll_job(Millis(0)).unwrap();
         packing.handle_done(second);
         let frames = Vec::from_iter(std::iter::from_fn(|| packing.poll_frame()));
         assert_eq!(frames, [(peer, "first".into()), (peer, "second".into())]);

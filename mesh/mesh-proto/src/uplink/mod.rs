@@ -23,6 +23,8 @@
 //! [`Sender`] serves one cloud peer, [`Outlets`] all of them, and [`Receiver`] all nodes. Rows are
 //! encoded by [`encode_rows`]; the driver compresses them.
 
+#[doc(hidden)]
+pub mod bundle;
 pub mod frame;
 pub mod outlets;
 pub mod receiver;

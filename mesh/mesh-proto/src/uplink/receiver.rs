@@ -23,6 +23,8 @@ pub const COMMIT_RAW_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// the other half is on its way meanwhile.
 pub const COMMIT_FULL_BATCHES: usize = 2;
 
+const FULL: u64 = BATCH_BYTES_MAX as u64;
+
 /// First wait after a failed commit; doubled with each failure.
 pub const COMMIT_RETRY_MIN: Duration = Duration::from_millis(500);
 
@@ -457,8 +459,10 @@ impl Receiver {
         let waited = self
             .held_since
             .is_some_and(|since| now.mono.since(since) >= self.config.commit_interval);
+        // A node may send a full batch in slices.
         let backlog = |stream: &Stream| {
-            stream.held.iter().filter(|held| held.is_full()).count() >= COMMIT_FULL_BATCHES
+            let shares: u64 = stream.held.iter().map(HeldBatch::fullness).sum();
+            shares >= COMMIT_FULL_BATCHES as u64 * FULL
         };
         let due = self.flushing
             || waited
@@ -588,9 +592,14 @@ impl HeldBatch {
     }
 
     fn is_full(&self) -> bool {
+        self.fullness() == FULL
+    }
+
+    /// Its share of a full batch, up to [`FULL`].
+    fn fullness(&self) -> u64 {
         let rows = self.batch.last - self.batch.first + 1;
-        let bytes = usize::try_from(self.batch.raw_len).unwrap_or(usize::MAX);
-        rows >= BATCH_ROWS_MAX as u64 || bytes >= BATCH_BYTES_MAX
+        let by_rows = rows.saturating_mul(FULL / BATCH_ROWS_MAX as u64);
+        by_rows.max(self.batch.raw_len.into()).min(FULL)
     }
 }
 
