@@ -41,7 +41,8 @@ DEMO_ARGS ?=
 BENCH_ARGS ?=
 # More cargo features for `run`, which has delta and etsi, and for `dist` and `cross`, which have none.
 FEATURES ?=
-ROADSIDE_FEATURES := --no-default-features $(if $(FEATURES),--features "$(FEATURES)")
+ROADSIDE_FEATURES := --no-default-features --features "$(strip separate-tools $(FEATURES))"
+ROADSIDE := --profile dist -p verge -p verge-tools --bins $(ROADSIDE_FEATURES)
 DEMO_PACKAGES := -p verge -p verge-cloud -p verge-shared-features --no-default-features \
 	--features "$(strip delta etsi $(if $(findstring --kafka,$(DEMO_ARGS)),kafka) $(FEATURES))"
 PEERS ?= verge,null,floor,mosquitto,nats,rumqttd
@@ -80,14 +81,14 @@ node: deps ## Build only the broker, verge. The demo also needs verge-cloud.
 	@echo "built: $(BIN)/verge"
 
 dist: deps ## The node's program as it goes to roadside units: optimised as a whole. FEATURES=etsi adds the UPER decoder. A build of its own.
-	$(CARGO) build --profile dist -p verge --bin verge $(ROADSIDE_FEATURES)
-	@echo "built: $(TARGET)/dist/verge"
+	$(CARGO) build $(ROADSIDE)
+	@echo "built: $(TARGET)/dist/verge, and verge-tools for its demo and benchmark"
 
 .PHONY: cross package packaging-tools test-arm image deny
 cross: deps ## The roadside program for 64-bit Arm, and a smoke test of it under qemu-user. FEATURES as for dist. A build of its own.
 	@deploy/install-packages.sh $(CROSS_PACKAGES)
 	rocksdb="$$(deploy/build-rocksdb.sh aarch64)" && ROCKSDB_LIB_DIR="$$rocksdb" CARGO="$(CARGO)" \
-		deploy/cross.sh $(TARGET) --profile dist -p verge --bin verge $(ROADSIDE_FEATURES)
+		deploy/cross.sh $(TARGET) $(ROADSIDE)
 	tests/deploy/cross-smoke.sh qemu-aarch64 -L /usr/aarch64-linux-gnu $(abspath $(TARGET))/aarch64-unknown-linux-gnu/dist/verge
 	@echo "built: $(TARGET)/aarch64-unknown-linux-gnu/dist/verge"
 
@@ -98,14 +99,17 @@ packaging-tools:
 # Only from the command line: other tools leave an ARCH in the environment.
 ARCH :=
 ifeq ($(ARCH),)
-package: build packaging-tools ## Debian packages, archives and SBOMs of both programs, in target/package. ARCH=arm64: of `cross`, in target/package-arm64.
+package: build packaging-tools ## Debian packages, archives and SBOMs of both programs, in target/package. ARCH=arm64: of `cross`, in target/package-arm64. ARCH=roadside: of `dist`, in target/package-roadside.
 	deploy/package.sh $(BIN) $(TARGET)/package
 else ifeq ($(ARCH)$(filter image,$(MAKECMDGOALS)),arm64)
 package: cross packaging-tools
 	VERGE_PACKAGE_BUILD='-p verge $(ROADSIDE_FEATURES)' \
 		deploy/package.sh $(TARGET)/aarch64-unknown-linux-gnu/dist $(TARGET)/package-arm64 verge
+else ifeq ($(ARCH)$(filter image,$(MAKECMDGOALS)),roadside)
+package: dist packaging-tools
+	VERGE_PACKAGE_BUILD='-p verge $(ROADSIDE_FEATURES)' deploy/package.sh $(TARGET)/dist $(TARGET)/package-roadside verge
 else
-$(error ARCH can only be arm64, and not for an image; leave it out to build for this machine)
+$(error ARCH can only be arm64 or roadside, and not for an image; leave it out to build for this machine)
 endif
 
 test-arm: packaging-tools ## Test the packaging for Arm with a stand-in program, in seconds.
@@ -321,7 +325,7 @@ lint: deps ## Format check and lints, also of the builds without optional featur
 	@$(STEP) "CI's copy" 60 tests/deploy/ci_copy.py
 	@$(STEP) "clippy" 0 $(CLIPPY) --workspace --all-targets -- -D warnings
 	@$(STEP) "clippy, make run" 0 $(CLIPPY) $(DEMO_PACKAGES) -- -D warnings
-	@$(STEP) "clippy, roadside" 0 $(CLIPPY) -p verge --no-default-features -- -D warnings
+	@$(STEP) "clippy, roadside" 0 $(CLIPPY) -p verge $(ROADSIDE_FEATURES) -- -D warnings
 
 doc: ## Build the documentation of the crates.
 	$(CARGO) doc $(QUICK) --workspace --no-deps

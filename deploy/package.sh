@@ -62,6 +62,11 @@ stage() {
         "$share"/{man/man1,bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
 
     "$strip" --remove-section=.comment -o "$prefix/bin/$name" "$bin/$name"
+    if [[ "$("${program[@]}" --version)" = *separate-tools* ]]; then
+        [ -x "$bin/verge-tools" ] || { echo "$bin/verge-tools is missing: run make dist" >&2; exit 2; }
+        mkdir -p "$prefix/libexec/verge"
+        "$strip" --remove-section=.comment -o "$prefix/libexec/verge/verge-tools" "$bin/verge-tools"
+    fi
     "${program[@]}" man "$share/man/man1" >/dev/null
     "${program[@]}" completions bash >"$share/bash-completion/completions/$name"
     "${program[@]}" completions zsh >"$share/zsh/site-functions/_$name"

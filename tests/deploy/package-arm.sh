@@ -14,11 +14,12 @@ aarch64-linux-gnu-g++ -x c++ -o "$work/bin/verge" - <<'CPP'
 #include <iostream>
 int main(int count, char **words) {
     std::string command = words[1];
-    if (command == "--version") std::cout << "verge 1.2.3\n";
+    if (command == "--version") std::cout << "verge 1.2.3 (features: separate-tools)\n";
     if (command == "completions") std::cout << "# " << std::log(count) << "\n";
     if (command == "man") std::ofstream(std::string(words[2]) + "/verge.1") << ".TH verge 1\n";
 }
 CPP
+cp "$work"/bin/{verge,verge-tools}
 VERGE_PACKAGE_BUILD='-p verge --no-default-features' pack "$work/bin" "$work/out" verge
 cd "$work/out"
 sha256sum --quiet --check SHA256SUMS
@@ -31,8 +32,8 @@ same "$(dpkg-deb --field "$package" Depends | sed 's/ ([^)]*)//g')" "adduser, li
 dpkg-deb --extract "$package" "$work/root"
 [ -s "$work/root/usr/share/man/man1/verge.1.gz" ] || fail "no man page"
 tar -xzf verge-1.2.3-aarch64-linux.tar.gz -C "$work/root" --strip-components=1
-for program in "$work"/root/{usr/bin,bin}/verge; do
-    same "$(qemu-aarch64 -L /usr/aarch64-linux-gnu "$program" --version)" "verge 1.2.3"
+for program in "$work"/root/{usr/,}{bin/verge,libexec/verge/verge-tools}; do
+    same "$(qemu-aarch64 -L /usr/aarch64-linux-gnu "$program" --version)" "verge 1.2.3 (features: separate-tools)"
 done
 grep -q '"name": "rustls"' verge-1.2.3.cdx.json || fail "the SBOM lacks rustls"
 refused grep '"name": "ldap3"' verge-1.2.3.cdx.json

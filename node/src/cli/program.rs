@@ -88,6 +88,9 @@ fn dispatch(given: Command, give_back: fn()) -> Result<ExitCode, Failure> {
         Command::Backup(args) => ctl::run_backup(args),
         Command::Restore(args) => storage::run_restore(&args),
         Command::Manual(manual) => manual.run(command()),
+        Command::Bench(_) | Command::Demo(_) if cfg!(feature = "separate-tools") => {
+            Err(verge_tools::program::exec())
+        }
         Command::Bench(args) => bench::run(&args),
         Command::Demo(args) => return Ok(wait_for(demo::run(args))),
         Command::Pub(args) => return Ok(wait_for(client::run_pub(args))),

@@ -9,3 +9,5 @@
 pub mod bench;
 pub mod command;
 pub mod demo;
+#[doc(hidden)]
+pub mod program;

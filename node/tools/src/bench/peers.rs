@@ -84,9 +84,9 @@ impl Peer {
             // The variable lets another version run the same workloads.
             Self::Verge => match std::env::var_os("VERGE_BENCH_PROGRAM") {
                 Some(path) => return fs::canonicalize(path).ok(),
-                None => return std::env::current_exe().ok(),
+                None => return crate::program::verge().ok(),
             },
-            Self::Null | Self::Floor => return std::env::current_exe().ok(),
+            Self::Null | Self::Floor => return crate::program::verge().ok(),
             Self::Mosquitto | Self::Nats => {
                 let path = std::env::var_os("PATH").unwrap_or_default();
                 let system = ["/usr/sbin", "/usr/local/sbin"].map(PathBuf::from);

@@ -72,7 +72,7 @@ impl Programs {
     /// `verge-cloud` is not there.
     pub fn find() -> Result<Self, String> {
         let verge =
-            std::env::current_exe().map_err(|error| format!("cannot find myself: {error}"))?;
+            crate::program::verge().map_err(|error| format!("cannot find myself: {error}"))?;
         let cloud = verge.with_file_name("verge-cloud");
         if !cloud.is_file() {
             return Err(format!(
