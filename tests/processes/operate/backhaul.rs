@@ -71,6 +71,24 @@ fn reports_are_acknowledged_on_the_link_that_brought_them() {
 }
 
 #[test]
+fn the_ledger_counts_no_message_that_a_peer_has_taken() {
+    let site = Site::new();
+    let [desk, unit] = desk_and_unit(&site);
+    let (mut app, mut vehicle) = (Client::v5("app"), Client::v5("vehicle"));
+    app.connect(desk.mqtt);
+    app.subscribe("report", QoS::AtLeastOnce);
+    routed(&unit, "report", &desk);
+    vehicle.connect(unit.mqtt);
+    vehicle.publish("report", "x", QoS::AtLeastOnce);
+    vehicle.settle();
+    app.next();
+    until("the desk has custody", || {
+        unit.metric("verge_custody_held", "forward_log_messages") == 0
+    });
+    assert_eq!(unit.get("/api/v1/ledger")["waiting"]["forward_messages"], 0);
+}
+
+#[test]
 fn a_unit_without_a_grant_pauses_between_its_dials_and_links_when_it_has_one() {
     let site = Site::new();
     let [desk, unit] = desk_and_unit(&site);

@@ -109,10 +109,11 @@ impl Pace {
 }
 
 impl Shard {
-    /// Whether so much comes for those who are behind that they would not catch up in small pieces.
+    /// Whether so much comes for those who are behind that they would not catch up in small pieces, or
+    /// publishers wait for them.
     #[must_use]
     pub fn must_keep_up(&self) -> bool {
-        self.pace.grown > MESSAGES_A_TURN
+        self.pace.grown > MESSAGES_A_TURN || self.holds.is_anyone_held()
     }
 
     /// Looks whether messages go through the node just now, and says so. Until it looks again, the shard then

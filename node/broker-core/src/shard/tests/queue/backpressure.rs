@@ -8,6 +8,7 @@ use verge_mqtt_proto::AckKind;
 use crate::memory::Memory;
 use crate::shard::api::Terms;
 use crate::shard::queue::backpressure::{Holds, RECONNECT};
+use crate::shard::queue::pacing::PAUSE_MAX;
 use crate::shard::queue::slow_consumer::{GROWTH_BYTES_MAX, HOARD_BYTES, SILENCE};
 use crate::shard::tests::bed::{Bed, LIMIT};
 use crate::shard::tests::client::{Client, post, v5, want};
@@ -143,6 +144,34 @@ fn a_quick_subscriber_is_not_given_up_because_its_queue_is_long() {
     }
     bed.wait(HOLD);
     assert_eq!((acknowledged(&mut bed, publisher), counts(&bed)), (10, [1, 1, 0]));
+}
+
+#[test]
+fn a_burst_pauses_for_the_window_of_a_fast_subscriber_but_only_briefly() {
+    let mut bed = bed(1);
+    let config = &mut bed.shards[0].config;
+    (config.queue_messages_max, config.queue_bytes_max) = (20_000, 1 << 30);
+    config.inflight_max = 512;
+    let fast = bed.connect(&v5("fast").persistent());
+    bed.send(fast, fast.subscribe(1, want("t", 1)));
+    let [busy, sparse] = ["busy", "sparse"].map(|id| publisher(&mut bed, id));
+    let burst = |bed: &mut Bed| {
+        bed.send(busy, (1..=1_000).flat_map(|id| busy.publish(post("t", "m").q1(id))).collect());
+        acknowledged(bed, busy)
+    };
+    assert_eq!(burst(&mut bed), 1_000, "it is not known to be fast");
+    assert_eq!(drain(&mut bed, fast), 1_000);
+
+    assert_eq!(burst(&mut bed), 513);
+    assert_eq!(publish(&mut bed, sparse, "t", 1), 1);
+    assert_eq!((drain(&mut bed, fast), acknowledged(&mut bed, busy)), (1_001, 487));
+
+    let before_the_pause = burst(&mut bed);
+    assert!(before_the_pause < 1_000);
+    bed.wait(PAUSE_MAX);
+    assert_eq!(before_the_pause + acknowledged(&mut bed, busy), 1_000);
+    assert_eq!(burst(&mut bed), 1_000, "it is fast no longer");
+    assert_eq!(drain(&mut bed, fast), 2_000);
 }
 
 #[test]
