@@ -84,6 +84,12 @@ dist: deps ## The node's program as it goes to roadside units: optimised as a wh
 	$(CARGO) build $(ROADSIDE)
 	@echo "built: $(TARGET)/dist/verge, and verge-tools for its demo and benchmark"
 
+# Under Valgrind, rustix must ask the C library where the vDSO is.
+.PHONY: layout
+layout: test-deps ## Find anew which code an idle unit never runs, so that `dist` keeps it out of its memory. A build of its own.
+	$(CARGO) build $(ROADSIDE) --features rustix/use-libc-auxv --config 'profile.dist.package.verge.strip="none"'
+	deploy/layout.py $(TARGET)/dist/verge
+
 .PHONY: cross package packaging-tools test-arm image deny
 cross: deps ## The roadside program for 64-bit Arm, and a smoke test of it under qemu-user. FEATURES as for dist. A build of its own.
 	@deploy/install-packages.sh $(CROSS_PACKAGES)

@@ -27,7 +27,11 @@ fn main() {
     }
     // Cargo caches the path, and a build directory may outlive its checkout.
     let layout = Path::new(&of("OUT_DIR")).join("layout.ld");
-    std::fs::write(&layout, include_str!("layout.ld")).expect("the build directory can be written");
+    let script = match of("CARGO_FEATURE_SEPARATE_TOOLS").is_empty() {
+        true => include_str!("layout.ld"),
+        false => include_str!("layout-roadside.ld"),
+    };
+    std::fs::write(&layout, script).expect("the build directory can be written");
     for argument in [FOLD, &format!("-T{}", layout.display())] {
         if same_machine && links_with(argument, Path::new(&of("OUT_DIR"))) {
             println!("cargo::rustc-link-arg-bins={argument}");
