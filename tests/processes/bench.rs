@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::programs::{Running, output_of};
+use crate::programs::{Running, output_of, verge};
 use crate::site::Site;
 use crate::time::until;
 
@@ -96,4 +96,15 @@ fn every_client_of_a_reconnect_storm_gets_its_session() {
     let said =
         output_of(&mut site.verge(["bench", "--peers", "verge", "--only", "storm", "--quick"]));
     assert!(said.lines().any(|row| row.starts_with("| Verge ") && row.ends_with(" 0 |")), "{said}");
+}
+
+#[test]
+fn the_second_program_of_the_roadside_build_measures_the_verge_beside_it() {
+    let mut command = Command::new(verge().with_file_name("verge-tools"));
+    command.args(["bench", "--peers", "verge,null", "--only", "pairs-qos0-64", "--quick"]);
+    let said = output_of(command.args(["--rounds", "1", "--seconds", "0.2"]));
+    for broker in ["| Verge ", "| null "] {
+        let row = said.lines().find(|line| line.starts_with(broker)).expect(&said);
+        assert!(row.ends_with(" 0 |"), "{said}");
+    }
 }
