@@ -21,7 +21,7 @@ from pathlib import Path
 OUT = Path(__file__).resolve().parent.parent / "node/layout-roadside.ld"
 IDLE_SECS = 30
 
-GROUP_BYTES_MIN = 2_000
+GROUP_BYTES_MIN = 1_000
 """Less code is not worth a line."""
 
 HASH = re.compile(r"17h[0-9a-f]{16}E.*")
@@ -87,10 +87,10 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as work:
         used = {HASH.sub("17h", it) for it in symbols_that_run(sys.argv[1], Path(work))}
     sizes = stem_sizes(sys.argv[1])
-    patterns = "".join(f"      .text.{it}*\n" for it in unused(sorted(sizes), sizes, used))
+    patterns = "".join(f"      .text*.{it}*\n" for it in unused(sorted(sizes), sizes, used))
     OUT.write_text(
         "/* Written by `make layout`. A pattern that matches nothing is harmless. */\n"
-        "SECTIONS {\n  .text.on_demand : {\n    *(\n      .text.unlikely.*\n"
+        "SECTIONS {\n  .text.on_demand : {\n    *(\n      .text.unlikely.*7rocksdb*\n"
         f"{patterns}    )\n  }}\n}} INSERT AFTER .text;\n"
     )
 

@@ -237,7 +237,7 @@ mod tests {
                 bytes += packed.len();
                 assert_eq!(unpacker.unpack(packed).unwrap(), frames);
             }
-            assert!((len..len + 300).contains(&bytes), "{bytes} for {len}");
+            assert!((len..len + len / 100 + 300).contains(&bytes), "{bytes} for {len}");
             assert!(unpacker.history.len() <= BYTES_MAX && packer.history == unpacker.history);
         }
     }

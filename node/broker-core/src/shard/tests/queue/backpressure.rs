@@ -154,22 +154,30 @@ fn a_burst_pauses_for_the_window_of_a_fast_subscriber_but_only_briefly() {
     config.inflight_max = 512;
     let fast = bed.connect(&v5("fast").persistent());
     bed.send(fast, fast.subscribe(1, want("t", 1)));
+    bed.commit_all();
     let [busy, sparse] = ["busy", "sparse"].map(|id| publisher(&mut bed, id));
+    let stored = |bed: &mut Bed, client| {
+        bed.commit_all();
+        acknowledged(bed, client)
+    };
     let burst = |bed: &mut Bed| {
         bed.send(busy, (1..=1_000).flat_map(|id| busy.publish(post("t", "m").q1(id))).collect());
-        acknowledged(bed, busy)
+        stored(bed, busy)
     };
     assert_eq!(burst(&mut bed), 1_000, "it is not known to be fast");
     assert_eq!(drain(&mut bed, fast), 1_000);
 
     assert_eq!(burst(&mut bed), 513);
-    assert_eq!(publish(&mut bed, sparse, "t", 1), 1);
-    assert_eq!((drain(&mut bed, fast), acknowledged(&mut bed, busy)), (1_001, 487));
+    bed.send(sparse, sparse.publish(post("t", "m").q1(1)));
+    assert_eq!(stored(&mut bed, sparse), 1);
+    let early = drain(&mut bed, fast);
+    assert_eq!(stored(&mut bed, busy), 487);
+    assert_eq!(early + drain(&mut bed, fast), 1_001);
 
     let before_the_pause = burst(&mut bed);
     assert!(before_the_pause < 1_000);
     bed.wait(PAUSE_MAX);
-    assert_eq!(before_the_pause + acknowledged(&mut bed, busy), 1_000);
+    assert_eq!(before_the_pause + stored(&mut bed, busy), 1_000);
     assert_eq!(burst(&mut bed), 1_000, "it is fast no longer");
     assert_eq!(drain(&mut bed, fast), 2_000);
 }
