@@ -87,7 +87,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as work:
         used = {HASH.sub("17h", it) for it in symbols_that_run(sys.argv[1], Path(work))}
     sizes = stem_sizes(sys.argv[1])
-    patterns = "".join(f"      .text*.{it}*\n" for it in unused(sorted(sizes), sizes, used))
+    patterns = "".join(f"      .text.{it}*\n" for it in unused(sorted(sizes), sizes, used))
     OUT.write_text(
         "/* Written by `make layout`. A pattern that matches nothing is harmless. */\n"
         "SECTIONS {\n  .text.on_demand : {\n    *(\n      .text.unlikely.*7rocksdb*\n"

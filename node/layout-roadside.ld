@@ -2,8 +2,9 @@
 SECTIONS {
   .text.on_demand : {
     *(
-      .text.unlikely.*
+      .text.unlikely.*7rocksdb*
       .text.BIT*
+      .text.COVER_*
       .text.F*
       .text.H*
       .text.LZ4HC_*
@@ -11,6 +12,13 @@ SECTIONS {
       .text.LZ4_compress_fast_continue*
       .text.LZ4_decompress_safe*
       .text.ROCKSDB_XXH3_64bits_*
+      .text.ROCKSDB_XXH64*
+      .text.RegisterTtlObjects*
+      .text.XXH3_hashLong_128b_*
+      .text.XXH3_hashLong_64b_withSeed.constprop.0*
+      .text.XXH64_*
+      .text.XXH_INLINE_XXH64_*
+      .text.XXPH3_*
       .text.Z*
       .text._RINvMNtNtCsgEmfK2I1SDS_4core4cell4onceINtB3_8OnceCellINtNtB7_6result6Result*
       .text._RINvMs0_NtNtNtCsjrHSEGnQ3l9_3std12backtrace_rs9symbolize5gimliNtB6_5Cache11with_globalNCNvB6_7resolves_0EBc_*
@@ -21,43 +29,85 @@ SECTIONS {
       .text._RINvNtNtCsduwmD7cSIQq_5gimli4read4*
       .text._RINvNtNtNtCs*
       .text._RINvNtNtNtNtCsgEmfK2I1SDS_4core5slice4sort*
+      .text._RNCNvM*
+      .text._RNCNvNtNtNtNtCsjrHSEGnQ3l9_3std3sys3net10connection6socket11lookup_host0Bb_*
       .text._RNvCsgY6Mt91CT9J_14rustc_demangle12try_demangle*
+      .text._RNvMNtCs4X4t9plMPHF_9addr2line4unitINtB2_7ResUnitINtNtNtCsduwmD7cSIQq_5gimli4read12endian_slice11EndianSliceNtNtBS_9endianity12LittleEndianEE25find_function_or_locationCsjrHSEGnQ3l9_3std*
       .text._RNvMNtNtNtNtCsjrHSEGnQ3l9_3std12backtrace_rs9symbolize5gimli*
       .text._RNvMs10_NtNtNtCslNYArtu3iFV_5alloc11collections5btree4nodeINtB6_16BalancingContext*
       .text._RNvMs1_NtCs4X4t9plMPHF_9addr2line8functionINtB5_8FunctionINtNtNtCsduwmD7cSIQq_5gimli4read12endian_slice11EndianSliceNtNtB10_9endianity12LittleEndianEE14parse_childrenCsjrHSEGnQ3l9_3std*
+      .text._RNvMs2_NtCs4X4t9plMPHF_9addr2line6lookupINtB5_13LoopingLookupINtNtCsgEmfK2I1SDS_4core6result6ResultINtNtB7_5frame9FrameIterINtNtNtCsduwmD7cSIQq_5gimli4read12endian_slice11EndianSliceNtNtB24_9endianity12LittleEndianEENtB22_5ErrorEINtB5_12MappedLookupIBY_TINtNtB12_6option6OptionRINtNtB7_8function8FunctionB1X_EEIB45_NtB1C_8LocationEEB3s_EINtB5_12SimpleLookupIBY_TNtB7_9DebugFileINtNtB22_5dwarf7UnitRefB1X_EEB3s_EB1X_NCNvMNtB7_4unitINtB6K_7ResUnitB1X_E14dwarf_and_units4_0ENCNvB6J_25find_function_or_location0ENCNvMs_B7_INtB7_7ContextB1X_E11find_frames0E10new_lookupCsjrHSEGnQ3l9_3std*
+      .text._RNvMs2_NtNtCsgEmfK2I1SDS_4core3*
       .text._RNvMs3_NtCslNYArtu3iFV_5alloc3stre12to_uppercase*
       .text._RNvMs4_NtCsgY6Mt91CT9J_14rustc_demangle2v0NtB5_7Printer*
       .text._RNvMs4_NtNtCs*
       .text._RNvMs6_NtNtCs*
+      .text._RNvMs_NtNtCsjrHSEGnQ3l9_3std12backtrace_rs*
+      .text._RNvMs_NtNtNtCsgEmfK2I1SDS_4core3num7dec2flt11decimal_seqNtB4_10DecimalSeq*
       .text._RNvMs_NtNtNtCsjrHSEGnQ3l9_3std12backtrace_rs9symbolize5gimliNtB4_7Context3new*
       .text._RNvMs_NtNtNtNtCsjrHSEGnQ3l9_3std*
+      .text._RNvMsa_NtCsgEmfK2I1SDS_4core3fmtNtB5_9Formatter26debug_struct_field*
+      .text._RNvMsa_NtCsgvbsrvnw3yD_9hashbrown3rawNtB5_13RawTableInner15rehash_in_place.*
+      .text._RNvMsb_NtNtCsduwmD7cSIQq_5gimli4read4unitINtB5_9AttributeINtNtB7_12endian_slice11EndianSliceNtNtB9_9endianity12LittleEndianEE5valueCsjrHSEGnQ3l9_3std*
       .text._RNvMsc_NtNtCsduwmD7cSIQq_5gimli4read*
+      .text._RNvMsf_NtNtCs*
       .text._RNvMsi_NtNtNtCslNYArtu3iFV_5alloc11collections5btree3mapINtB5_8BTreeMapNtNtNtCsjrHSEGnQ3l9_3std3ffi6os_str8OsStringB17_E6insertB1d_*
+      .text._RNvNtCsgEmfK2I1SDS_4core3str1*
+      .text._RNvNtCsjrHSEGnQ3l9_3std9panicking1*
       .text._RNvNtNtCsfEOYDRpO4Ta_11miniz_oxide7inflate4core*
+      .text._RNvNtNtCsjrHSEGnQ3l9_3std3sys2fs4copy*
+      .text._RNvNtNtNtCs6IbZLaMqzNS_17compiler_builtins4math9libm_math4*
+      .text._RNvNtNtNtCsgEmfK2I1SDS_4core7unicode12unicode_data*
       .text._RNvNtNtNtNtCsgEmfK2I1SDS_4core3num7flt2dec8strategy6dragon*
+      .text._RNvNtNtNtNtCsjrHSEGnQ3l9_3std12backtrace_rs9symbolize5gimli*
+      .text._RNvNtNtNtNtCsjrHSEGnQ3l9_3std3sys2io11kernel_copy5linux1*
       .text._RNvNtNtNtNtCsjrHSEGnQ3l9_3std3sys6thread4unix7cgroups15find_mountpoint*
+      .text._RNvNtNtNtNtNtCs6IbZLaMqzNS_17compiler_builtins4math9libm_math4arch3x86*
+      .text._RNvNvXsa_NtCsgEmfK2I1SDS_4core4timeNtB7_8DurationNtNtB9_3fmt5Debug3fmt11fmt_decimal*
       .text._RNvXNtNtNtCsjrHSEGnQ3l9_3std2os4unix7processNtNtB8_7process7CommandNtB2_10CommandExt4exec*
+      .text._RNvXNv*
       .text._RNvXs1i_NtCsgEmfK2I1SDS_4core3fmtRNtCsgY6Mt91CT9J_14rustc_demangle13DemangleStyleNtB6_7Display3fmtBy_*
       .text._RNvXs20_NtNtCsgEmfK2I1SDS_4core3str4iterNtB6_11EscapeDebugNtNtBa_3fmt7Display3fmt*
       .text._RNvXs2_NtNtCsgEmfK2I1SDS_4core3n*
+      .text._RNvYINt*
       .text._Z41__static_initialization_and_destruction_0ii.constprop.0.cold*
       .text._ZN100_$LT$F$u20$as$u20$axum..handler..Handler$LT$$LP$M$C$T1$C$T2$C$T3$C$T4$C$T5$C$T6$C$T7$RP$$C$S$GT$$GT$4call28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN100_$LT$core..iter..adapters..take..Take$LT$I$GT$$u20$as$u20$core..iter..traits..iterator..Iterator$GT$*
       .text._ZN100_$LT$rustls..*
+      .text._ZN100_$LT$unicode_segmentation..grapheme..Graphemes$u20$as$u20$core..iter..traits..iterator..Iterator$GT$4next17h*
+      .text._ZN101_$LT$der..asn1..context_specific..ContextSpecificRef$LT$T$GT$$u20$as$u20$der..encode..EncodeValue$GT$*
+      .text._ZN101_$LT$tokio_rustls..*
       .text._ZN102_$LT$$RF$mut$u20$rmp_serde..encode..Serializer$LT$W$C$C$GT$$u20$as$u20$serde_core..ser..Serializer$GT$11collect_seq17h*
       .text._ZN102_$LT$T$u20$as$u20$axum_core..extract..FromRequest$LT$S$C$axum_core..extract..private..ViaParts$GT$$GT$12from_request*
       .text._ZN102_$LT$axum..extract..query..Query$LT$T$GT$$u20$as$u20$axum_core..extract..FromRequestParts$LT$S$GT$$GT$18from_request_parts28_$u7b$$u7b$closure$u7d$$u7d$17h*
+      .text._ZN102_$LT$core..iter..adapters..zip..Zip$LT$A$C$B$GT$$u20$as$u20$core..iter..traits..iterator..Iterator$GT$*
       .text._ZN102_$LT$core..result..Result$LT$T$C$E$GT$$u20$as$u20$axum_core..response..into_response..IntoResponse$GT$13into_response17h*
+      .text._ZN102_$LT$rustls..msgs..handshake..ServerKeyExchangeParams$u20$as$u20$rustls..msgs..handshake..KxDecode$GT$6decode17h*
       .text._ZN102_$LT$ureq..unversioned..resolver..DefaultResolver$u20$as$u20$ureq..unversioned..resolver..Resolver$GT$7resolve17h*
       .text._ZN103_$LT$verge*
+      .text._ZN105_$LT$$*
+      .text._ZN105_$LT$verge_s*
+      .text._ZN106_$LT$$RF$mut$u20$postcard..ser..serializer..Serializer$LT$F$GT$$u20$as$u20$serde_core..ser..Serializer$GT$*
       .text._ZN106_$LT$serde..private..de..content..ContentDeserializer$LT$E$GT$$u20$as$u20$serde_core..de..Deserializer$GT$1*
+      .text._ZN107_$LT$verge_*
       .text._ZN108_$LT$rmp_serde..encode..MaybeUnknownLengthCompound$LT$W$C$C$GT$$u20$as$u20$serde_core..ser..SerializeSeq$GT$*
+      .text._ZN108_$LT$rustls..crypto..ring..tls12..ChaCha20Poly1305$u20$as$u20$rustls..crypto..cipher..Tls12AeadAlgorithm$GT$*
+      .text._ZN109_$LT$alloc..collections..vec_deque..iter..Iter$LT$T$GT$$u20$as$u20$core..iter..traits..iterator..Iterator$GT$8try_fold17h*
       .text._ZN109_$LT$rustls..crypto..ring..t*
       .text._ZN109_$LT$serde..private..de..content..ContentRefDeserializer$LT$E$GT$$u20$as$u20$serde_core..de..Deserializer$GT$1*
+      .text._ZN109_$LT$verge..listener..quic..tickets..Tickets$u20$as$u20$rustls..server..server_conn..StoresServerSessions$GT$*
+      .text._ZN109_$LT$wasmi..engine..translator..func..FuncTranslator$u20$as$u20$wasmi..engine..translator..WasmTranslator$GT$*
       .text._ZN10regex_lite*
+      .text._ZN10serde_core2de5Error1*
+      .text._ZN10serde_core2de5impls78_$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$*
+      .text._ZN10serde_core2de5impls84_$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$alloc..boxed..Box$LT$T$GT$$GT$11deserialize17h*
       .text._ZN10serde_core2de7Visitor*
+      .text._ZN10serde_core2de9MapAccess1*
+      .text._ZN10serde_core3ser5impls6*
       .text._ZN10serde_json2de*
+      .text._ZN10serde_json3ser13to_vec_pretty17h*
       .text._ZN10serde_json4read*
+      .text._ZN10serde_json5error*
       .text._ZN10serde_json5value2de135_$LT$impl$u20$serde_core..de..Deserializer$u20$for$u20$serde_json..map..Map$LT$alloc..string..String$C$serde_json..value..Value$GT$$GT$15deserialize_any17h*
       .text._ZN10serde_json5value2de82_$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$serde_json..value..Value$GT$11deserialize17h*
       .text._ZN10serde_json5value2de83_$LT$impl$u20$serde_core..de..Deserializer$u20$for$u20$serde_json..value..Value$GT$15deserialize_any17h*
@@ -65,39 +115,60 @@ SECTIONS {
       .text._ZN10stringprep*
       .text._ZN10ureq_proto*
       .text._ZN10verge_mesh10revocation10Revocation4path17h*
+      .text._ZN10verge_mesh10revocation10Revocation5check17h*
       .text._ZN10verge_mesh10revocation5lists4List*
+      .text._ZN10verge_mesh3pem10shell_word17h*
       .text._ZN10verge_mesh3pem5trust*
+      .text._ZN10verge_mesh3pem6expiry4date17h*
       .text._ZN10verge_mesh3pem7*
       .text._ZN10verge_mesh3pem8key_pair7*
       .text._ZN10verge_mesh3pem8version1*
+      .text._ZN10verge_mesh3pki13server_params17h*
+      .text._ZN10verge_mesh3pki5files*
       .text._ZN10verge_mesh3pki5i*
       .text._ZN10verge_mesh3pki7init_ca17h*
       .text._ZN10verge_mesh3pki8enrolled*
+      .text._ZN10verge_mesh3pki9authority8CaFolder*
       .text._ZN10verge_mesh3pki9authority9Authority3crl17h*
       .text._ZN10verge_mesh5enrol6*
+      .text._ZN10verge_mesh5enrol7receive28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN10verge_mesh5links5renew42_$LT$impl$u20$verge_mesh..links..Links$GT$5renew17h*
       .text._ZN10verge_mesh5links8greeting10accept_all28_$u7b$$u7b$closure$u7d$$u7d$28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN10verge_mesh7signing*
       .text._ZN10verge_mesh8identity12MeshIdentity15load_configured17h*
       .text._ZN10wasm*
+      .text._ZN110_$LT$verge_broker_core..shard..connection..vectored_output..Unwritten$u20$as$u20$bytes..buf..buf_impl..Buf$GT$*
       .text._ZN111_$LT$verge_*
       .text._ZN111_$LT$wasm*
+      .text._ZN113_$LT$tracing_subscriber..layer..layered..Layered$LT$L$C$S$GT$$u20$as$u20$tracing_core..subscriber..Subscriber$GT$4exit17h*
+      .text._ZN113_$LT$tracing_subscriber..layer..layered..Layered$LT$L$C$S$GT$$u20$as$u20$tracing_core..subscriber..Subscriber$GT$5enter17h*
       .text._ZN113_$LT$tracing_subscriber..layer..layered..Layered$LT$L$C$S$GT$$u20$as$u20$tracing_core..subscriber..Subscriber$GT$6record17h*
       .text._ZN113_$LT$tracing_subscriber..layer..layered..Layered$LT$L$C$S$GT$$u20$as$u20$tracing_core..subscriber..Subscriber$GT$8new_span17h*
       .text._ZN113_$LT$tracing_subscriber..layer..layered..Layered$LT$L$C$S$GT$$u20$as$u20$tracing_core..subscriber..Subscriber$GT$9*
+      .text._ZN114_$LT$core..iter..adapters..flatten..FlatMap$LT$I$C$U$C$F$GT$$u20$as$u20$core..iter..traits..iterator..Iterator$GT$9size_hint17h*
       .text._ZN116_$LT$ureq..unversioned..transport..chain..Either$LT$A$C$B$GT$$u20$as$u20$ureq..unversioned..transport..Transport$GT$*
+      .text._ZN118_$LT$tracing_subscriber..fmt..format..json..SerializableSpan$LT$Span$C$N$GT$$u20$as$u20$serde_core..ser..Serialize$GT$9serialize17h*
+      .text._ZN119_$LT$ring..ec..curve25519..ed25519..verification..EdDSAParameters$u20$as$u20$ring..signature..VerificationAlgorithm$GT$6verify17h*
       .text._ZN11c*
       .text._ZN11encoding_rs*
       .text._ZN11miniz_oxide*
       .text._ZN11parking_lot10raw_rwlock9RawRwLock*
+      .text._ZN11quinn_proto10connection9datagrams9Datagrams14drop_oversized17h*
+      .text._ZN11quinn_proto5token13IncomingToken11from_header17h*
+      .text._ZN11quinn_proto8endpoint8Endpoint15stateless_reset17h*
       .text._ZN11quinn_proto8endpoint8Endpoint6accept17h*
       .text._ZN11toml_*
       .text._ZN11tungstenite*
       .text._ZN11verge_files4node5Files6*
       .text._ZN11verge_files4node5fetch42_$LT$impl$u20$verge_files..node..Files$GT$12*
+      .text._ZN11verge_files4node5fetch42_$LT$impl$u20$verge_files..node..Files$GT$16handle_link_down17h*
       .text._ZN11verge_files5cache5Cache6*
       .text._ZN11verge_files7sources*
+      .text._ZN11verge_files8manifest*
+      .text._ZN11verge_model3geo*
+      .text._ZN11verge_model4t*
       .text._ZN11verge_model5*
+      .text._ZN11verge_model9principal*
       .text._ZN11verge_rules4eval10Evaluation*
       .text._ZN11verge_rules4eval3put17h*
       .text._ZN11verge_rules4rule*
@@ -109,6 +180,7 @@ SECTIONS {
       .text._ZN11x509_parser10extensions6parser25parse_nameconstraints_ext17h*
       .text._ZN11x509_parser10extensions6parser27parse_*
       .text._ZN11x509_parser10extensions6parser29parse_*
+      .text._ZN11x509_parser10extensions6parser30parse_issuingdistributionpoint28_$u7b$$u7b$closure$u7d$$u7d$28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN11x509_parser10extensions6parser31parse_*
       .text._ZN11x509_parser10extensions6parser34parse_issuingdistributionpoint_ext17h*
       .text._ZN11x509_parser6verify16*
@@ -117,10 +189,19 @@ SECTIONS {
       .text._ZN122_$LT$*
       .text._ZN124_$LT$F$u20$as$u20$wasmi..func..into_func..IntoFunc$LT$T$C$$LP$wasmi..func..caller..Caller$LT$T$GT$$C$T1$C$T2$RP$$C$R$GT$$GT$9into_func28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN124_$LT$rustls..server..handy..cache..ServerSessionMemoryCache$u20$as$u20$rustls..server..server_conn..StoresServerSessions$GT$*
+      .text._ZN125_$LT$alloc..collections..btree..map..*
+      .text._ZN125_$LT$wasmi..*
       .text._ZN12clap_builder5error*
       .text._ZN12clap_builder6output13help_template*
       .text._ZN12clap_builder6output5usage5Usage15write_arg_usage17h*
+      .text._ZN12clap_builder6output5usage5Usage20write_usage_no_title17h*
       .text._ZN12clap_builder6parser6parser6Parser15match_arg_error17h*
+      .text._ZN12clap_builder6parser8features11suggestions17did_you_mean_flag28_$u7b$$u7b$closure$u7d$$u7d$17h*
+      .text._ZN12clap_builder7builder10styled_str9StyledStr*
+      .text._ZN12clap_builder7builder3arg3Arg18stylize_arg_suffix17h*
+      .text._ZN12clap_builder7builder7command7Command22get_arg_conflicts_with17h*
+      .text._ZN12clap_builder7builder7command7Command25_build_bin_names_internal17h*
+      .text._ZN12futures_*
       .text._ZN12jsonwebtoken*
       .text._ZN12s*
       .text._ZN12verge_access3ban*
@@ -128,24 +209,39 @@ SECTIONS {
       .text._ZN12verge_access4file*
       .text._ZN12verge_access4hash1*
       .text._ZN12verge_access4rule3Who*
+      .text._ZN12verge_access4rule6*
       .text._ZN12verge_access6*
       .text._ZN12verge_access7pattern7Pattern*
       .text._ZN12verge_access8*
+      .text._ZN12verge_access9directory6copies52_$LT$impl$u20$verge_access..directory..Directory$GT$5lease17h*
       .text._ZN12verge_access9directory9*
       .text._ZN12verge_client*
       .text._ZN12verge_config10extensions1_101_$LT$impl$u20$serde_core..*
+      .text._ZN12verge_config10extensions1_102_$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge_config..extensions..SessionRuleSection$GT$11deserialize17h*
+      .text._ZN12verge_config10extensions1_104_$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge_config..extensions..AutoSubscribeSection$GT$11deserialize17h*
       .text._ZN12verge_config10extensions1_98_$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge_config..extensions..RewriteSection$GT$11deserialize17h*
+      .text._ZN12verge_config4load4json17h*
+      .text._ZN12verge_config4load6Loader4file*
+      .text._ZN12verge_config5fleet13collect_files*
+      .text._ZN12verge_config7explain7toml_of17h*
       .text._ZN12verge_config8dataflow*
+      .text._ZN12verge_config8sections1_93_$LT$impl$u20$serde_core..ser..Serialize$u20$for$u20$verge_config..sections..TopicSection$GT$9serialize17h*
       .text._ZN12verge_config8sections1_94_$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge_config..sections..TopicSection$GT$11deserialize17h*
       .text._ZN12verge_config8security1_95_$LT$impl$u20$serde_core..*
       .text._ZN12verge_config8security1_96_$LT$impl$u20$serde_core..*
+      .text._ZN12verge_config8security1_97_$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge_config..security..OperatorSection$GT$11deserialize17h*
       .text._ZN12verge_config9listeners1_101_$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge_config..listeners..CertificateSection$GT$11deserialize17h*
       .text._ZN12verge_queues*
       .text._ZN12verge_things*
       .text._ZN132_$LT$wasmi..engine..translator..ValidatingFuncTranslator$LT$T$GT$$u20$as$u20$wasmparser..readers..core..operators..VisitOperator$GT$*
+      .text._ZN133_$LT$asn1_rs..asn1_types..generalizedtime..GeneralizedTime$u20$as$u20$core..convert..TryFrom$LT$asn1_rs..asn1_types..any..Any$GT$$GT$8try_from17h*
+      .text._ZN133_$LT$toml..de..error..TomlSink$LT$core..option..Option$LT$toml..de..error..Error$GT$$GT$$u20$as$u20$toml_parser..error..ErrorSink$GT$12report_error17h*
       .text._ZN134_$LT$F$u20$as$u20$wasmi..func..into_func..IntoFunc$LT$T$C$$LP$wasmi..func..caller..Caller$LT$T$GT$$C$T1$C$T2$C$T3$C$T4$RP$$C$R$GT$$GT$9into_func28_$u7b$$u7b$closure$u7d$$u7d$17h*
+      .text._ZN134_$LT$alloc..collections..btree..map..BTreeMap$LT$K$C$V$C$A$GT$$u20$as$u20$core..iter..traits..collect..Extend$LT$$LP$K$C$V$RP$$GT$$GT$6extend17h*
+      .text._ZN134_$LT$hyper..proto..h1..dispatch..Server$LT$S$C$hyper..body..incoming..Incoming$GT$$u20$as$u20$hyper..proto..h1..dispatch..Dispatch$GT$8recv_msg17h*
       .text._ZN135_$LT$*
       .text._ZN136_$LT$*
+      .text._ZN137_$LT$rustls..*
       .text._ZN137_$LT$wasmi..engine..translator..func..fuel..FuelMeteringFuncTranslator$u20$as$u20$wasmparser..readers..core..operators..VisitOperator$GT$*
       .text._ZN137_$LT$x509_parser..revocation_list..CertificateRevocationList$u20$as$u20$asn1_rs..traits..FromDer$LT$x509_parser..error..X509Error$GT$$GT$8from_der17h*
       .text._ZN139_$LT$*
@@ -153,15 +249,22 @@ SECTIONS {
       .text._ZN13data_encoding*
       .text._ZN13verge_connect3*
       .text._ZN13verge_runtime5files13decode_legacy17h*
+      .text._ZN13verge_runtime5files4read17h*
+      .text._ZN13verge_runtime5files6*
+      .text._ZN13verge_runtime5files9*
+      .text._ZN13verge_runtime7command*
       .text._ZN13verge_service4mesh14uplink_packing*
       .text._ZN13verge_service4mesh5names*
       .text._ZN13verge_service5admin4page*
       .text._ZN13verge_service5admin5audit*
       .text._ZN13verge_service5admin6remote6Remote3run28_$u7b$$u7b$closure$u7d$$u7d$28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN13verge_service5admin6remote6Remote6ask_by28_$u7b$$u7b$closure$u7d$$u7d$17h*
+      .text._ZN13verge_service5admin6server5admit28_$u7b$$u7b$closure$u7d$$u7d$28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN13verge_service5admin6server6accept28_$u7b$$u7b$closure$u7d$$u7d$28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN13verge_service5admin6server6answer28_$u7b$$u7b$closure$u7d$$u7d$17h*
+      .text._ZN13verge_service5admin6tunnel*
       .text._ZN13verge_service5admin7metrics*
+      .text._ZN13verge_service5fleet12certificates*
       .text._ZN13verge_service5fleet5apply4*
       .text._ZN13verge_service5fleet5layer*
       .text._ZN13verge_service5fleet5state1_91_$LT$impl$u20$serde_core..ser..Serialize$u20$for$u20$verge_service..fleet..state..State$GT$9serialize17h*
@@ -173,6 +276,7 @@ SECTIONS {
       .text._ZN13verge_service5fleet6status45_$LT$impl$u20$verge_service..fleet..Fleet$GT$6alarms17h*
       .text._ZN13verge_service5fleet7rollout*
       .text._ZN13verge_service5fleet9applicant*
+      .text._ZN13verge_service5fleet9revisions1*
       .text._ZN13verge_service5fleet9revisions7History5*
       .text._ZN13verge_service6access10users_file1*
       .text._ZN13verge_service6access3crl8Download5fetch17h*
@@ -182,63 +286,96 @@ SECTIONS {
       .text._ZN13verge_service6access8settings8Settings*
       .text._ZN13verge_service6b*
       .text._ZN13verge_service9telemetry4otlp8Exporter3run28_$u7b$$u7b$closure$u7d$$u7d$17h*
+      .text._ZN13verge_storage3key4*
+      .text._ZN13verge_storage3key6*
       .text._ZN13verge_storage4rows*
+      .text._ZN13verge_storage5batch5Batch11*
+      .text._ZN13verge_storage5batch5Batch16*
+      .text._ZN13verge_storage5batch5Batch3put17h*
       .text._ZN13verge_storage6record*
       .text._ZN13verge_storage7migrate*
       .text._ZN140_$LT$*
       .text._ZN141_$LT$rustls..*
+      .text._ZN142_$LT$hyper..proto..h1..role..Server..encode_headers_with_original_case..OrigCaseWriter$u20$as$u20$hyper..proto..h1..role..HeaderNameWriter$GT$*
       .text._ZN142_$LT$rustls..client..tls12..Expect*
       .text._ZN142_$LT$rustls..server..*
       .text._ZN143_$LT$rustls..*
       .text._ZN144_$LT$rustls..client..tls12..ExpectServerDone$u20$as$u20$rustls..common_state..State$LT$rustls..client..client_conn..ClientConnectionData$GT$$GT$*
+      .text._ZN145_$LT$rustls..client..tls12..ExpectCertificate$u20$as$u20$rustls..common_state..State$LT$rustls..client..client_conn..ClientConnectionData$GT$$GT$*
       .text._ZN145_$LT$rustls..server..tls1*
+      .text._ZN148_$LT$quinn_proto..connection..spaces..Retransmits$u20$as$u20$core..ops..bit..BitOrAssign$LT$quinn_proto..connection..spaces..ThinRetransmits$GT$$GT$12bitor_assign17h*
+      .text._ZN14http_body_util*
       .text._ZN14icu_*
       .text._ZN14verge_warnings3v2x*
+      .text._ZN14verge_warnings4view4*
       .text._ZN14verge_warnings5*
       .text._ZN14verge_warnings6*
       .text._ZN14verge_warnings7holders*
+      .text._ZN14verge_warnings8Warnings5*
       .text._ZN150_$LT$ureq..unversioned..transport..chain..ChainedConnector$LT$In$C$First$C$Second$GT$$u20$as$u20$ureq..unversioned..transport..Connector$LT$In$GT$$GT$7connect17h*
       .text._ZN151_$LT$rustls..server..tls1*
       .text._ZN153_$LT$rustls..client..tls12..ExpectServerDoneOrCertReq$u20$as$u20$rustls..common_state..State$LT$rustls..client..client_conn..ClientConnectionData$GT$$GT$*
       .text._ZN155_$LT$rustls..client..tls13..ExpectCompressedCertificate$u20$as$u20$rustls..common_state..State$LT$rustls..client..client_conn..ClientConnectionData$GT$$GT$6handle17h*
+      .text._ZN15icu_collections1*
       .text._ZN15verge_functions*
       .text._ZN161_$LT$rustls..client..tls12..ExpectCertificateStatusOrServerKx$u20$as$u20$rustls..common_state..State$LT$rustls..client..client_conn..ClientConnectionData$GT$$GT$*
       .text._ZN168_$LT$*
       .text._ZN169_$LT$$LT$alloc..collections..vec_deque..drain..Drain$LT$T$C$A$GT$$u20$as$u20$core..ops..drop..Drop$GT$..drop..DropGuard$LT$T$C$A$GT$$u20$as$u20$core..ops..drop..Drop$GT$4drop27join_head_and_tail_wrapping17h*
+      .text._ZN16verge_mesh_proto10membership6roster58_$LT$impl$u20$verge_mesh_proto..membership..Membership$GT$11take_listed17h*
       .text._ZN16verge_mesh_proto10membership7hearsay58_$LT$impl$u20$verge_mesh_proto..membership..Membership$GT$15handle_datagram17h*
       .text._ZN16verge_mesh_proto10membership7hearsay9Inquiries3ask17h*
+      .text._ZN16verge_mesh_proto10membership8identity1_10*
       .text._ZN16verge_mesh_proto4core10transients*
       .text._ZN16verge_mesh_proto4core12first_routes*
       .text._ZN16verge_mesh_proto4core5relay*
       .text._ZN16verge_mesh_proto4core5sweep50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$10sweep_node17h*
       .text._ZN16verge_mesh_proto4core6change50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$15*
       .text._ZN16verge_mesh_proto4core6forget50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$1*
+      .text._ZN16verge_mesh_proto4core6forget50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$6forget17h*
+      .text._ZN16verge_mesh_proto4core6grants50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$16take_held_grants17h*
       .text._ZN16verge_mesh_proto4core6leaves50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$10take_guest17h*
+      .text._ZN16verge_mesh_proto4core6leaves50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$11list_to_all17h*
+      .text._ZN16verge_mesh_proto4core6leaves50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$12drop_contact17h*
       .text._ZN16verge_mesh_proto4core6leaves50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$9*
+      .text._ZN16verge_mesh_proto4core6leaves6Leaves8watchers17h*
       .text._ZN16verge_mesh_proto4core6routed50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$1*
       .text._ZN16verge_mesh_proto4core8commands50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$12*
+      .text._ZN16verge_mesh_proto4core8commands50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$13*
       .text._ZN16verge_mesh_proto4core8commands50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$6lookup17h*
+      .text._ZN16verge_mesh_proto4core8commands50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$7c*
       .text._ZN16verge_mesh_proto4core8commands50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$9keep_will17h*
+      .text._ZN16verge_mesh_proto4core8topology50_$LT$impl$u20$verge_mesh_proto..core..MeshCore$GT$8topology17h*
       .text._ZN16verge_mesh_proto4crdt6routes3own9OwnRoutes3add17h*
+      .text._ZN16verge_mesh_proto4crdt6routes3own9OwnRoutes4want17h*
+      .text._ZN16verge_mesh_proto4crdt6routes3own9OwnRoutes6re*
+      .text._ZN16verge_mesh_proto4crdt6routes3own9OwnRoutes8truncate17h*
       .text._ZN16verge_mesh_proto4crdt6routes6clocks6Clocks1*
       .text._ZN16verge_mesh_proto4crdt6routes6packed6Routes6*
       .text._ZN16verge_mesh_proto4crdt6routes7replica8Replicas10handle_ops17h*
       .text._ZN16verge_mesh_proto4crdt6routes7replica8Replicas7restore17h*
       .text._ZN16verge_mesh_proto4crdt6routes8overflow*
+      .text._ZN16verge_mesh_proto4crdt8retained*
       .text._ZN16verge_mesh_proto4crdt8sessions4rows4*
       .text._ZN16verge_mesh_proto4crdt8sessions4tags*
+      .text._ZN16verge_mesh_proto4crdt8sessions5begun70_$LT$impl$u20$verge_mesh_proto..crdt..sessions..registry..Registry$GT$12handle_begun17h*
       .text._ZN16verge_mesh_proto4crdt8sessions5entry*
       .text._ZN16verge_mesh_proto4crdt8sessions5first70_$LT$impl$u20$verge_mesh_proto..crdt..sessions..registry..Registry$GT$*
+      .text._ZN16verge_mesh_proto4crdt8sessions5table5Table14bucket_digests17h*
       .text._ZN16verge_mesh_proto4crdt8sessions6abroad6Abroad*
       .text._ZN16verge_mesh_proto4crdt8sessions6lookup70_$LT$impl$u20$verge_mesh_proto..crdt..sessions..registry..Registry$GT$*
       .text._ZN16verge_mesh_proto4crdt8sessions6re*
       .text._ZN16verge_mesh_proto4crdt8sessions6untold6Untold*
       .text._ZN16verge_mesh_proto4crdt8sessions7backlog70_$LT$impl$u20$verge_mesh_proto..crdt..sessions..registry..Registry$GT$4tell17h*
       .text._ZN16verge_mesh_proto4crdt8sessions8registry8Registry10*
+      .text._ZN16verge_mesh_proto4crdt8sessions8registry8Registry12*
+      .text._ZN16verge_mesh_proto4crdt8sessions8registry8Registry13notify_losers17h*
+      .text._ZN16verge_mesh_proto4crdt8sessions8registry8Registry4mark17h*
       .text._ZN16verge_mesh_proto4crdt8sessions8registry8Registry5*
+      .text._ZN16verge_mesh_proto5wills5Wills13own_published17h*
       .text._ZN16verge_mesh_proto6grants5grant*
       .text._ZN16verge_mesh_proto6grants6Grants3all17h*
       .text._ZN16verge_mesh_proto6grants6Grants5apply17h*
+      .text._ZN16verge_mesh_proto6grants6Grants7*
       .text._ZN16verge_mesh_proto6leaves6routes10LeafRoutes3log17h*
       .text._ZN16verge_mesh_proto6uplink5frame5Frame6*
       .text._ZN16verge_mesh_proto6uplink6*
@@ -247,19 +384,25 @@ SECTIONS {
       .text._ZN16verge_mesh_proto7forward5carry7Carries3log17h*
       .text._ZN16verge_mesh_proto7forward5flush7Flushes1*
       .text._ZN16verge_mesh_proto7forward5flush7Flushes4want17h*
+      .text._ZN16verge_mesh_proto7forward5flush7Flushes6forget17h*
       .text._ZN16verge_mesh_proto7forward5sweep6Sweeps*
       .text._ZN16verge_mesh_proto7forward6sender7Senders4hold17h*
+      .text._ZN16verge_mesh_proto7forward6sender7Senders7re*
       .text._ZN16verge_mesh_proto7packing*
       .text._ZN16verge_mesh_proto7regions5cover*
+      .text._ZN16verge_mesh_proto7regions6beyond*
       .text._ZN16verge_mesh_proto7regions7summary1*
       .text._ZN16verge_mesh_proto8handover*
       .text._ZN16verge_mesh_proto8settings5table5*
+      .text._ZN16verge_mesh_proto8settings7setting1_10*
       .text._ZN16verge_mesh_proto8settings8Settings10begin_pull17h*
       .text._ZN16verge_mesh_proto8settings8Settings5*
       .text._ZN16verge_mesh_proto8settings8personal6groups6Groups7replace17h*
+      .text._ZN16verge_mesh_proto8settings8personal8watchers8Watchers9link_down17h*
       .text._ZN16verge_mqtt_proto10connection*
       .text._ZN16verge_mqtt_proto5codec*
       .text._ZN16verge_mqtt_proto6packet*
+      .text._ZN16verge_mqtt_proto7session7inbound7Inbound*
       .text._ZN16verge_mqtt_proto7session8inflight12InflightList*
       .text._ZN16verge_mqtt_proto7session8outbound4away63_$LT$impl$u20$verge_mqtt_proto..session..outbound..Outbound$GT$*
       .text._ZN16verge_mqtt_proto7session8outbound4lane4Lane*
@@ -270,13 +413,18 @@ SECTIONS {
       .text._ZN173_$LT$verge*
       .text._ZN174_$LT$*
       .text._ZN175_$LT$*
+      .text._ZN177_$LT$*
       .text._ZN178_$LT$verge_things..table.._..$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge_things..table..Document$GT$..deserialize..__Visitor$u20$as$u20$serde_core..de..Visitor$GT$10visit_enum17h*
+      .text._ZN17prometheus_client8*
+      .text._ZN17verge_broker_core10components8*
       .text._ZN17verge_broker_core11full_routes*
       .text._ZN17verge_broker_core11work_queues*
       .text._ZN17verge_broker_core12origin_check*
       .text._ZN17verge_broker_core3hub10neighbours45_$LT$impl$u20$verge_broker_core..hub..Hub$GT$7loan_of17h*
+      .text._ZN17verge_broker_core3hub10neighbours45_$LT$impl$u20$verge_broker_core..hub..Hub$GT$8put_back17h*
       .text._ZN17verge_broker_core3hub3Hub15handle_appended17h*
       .text._ZN17verge_broker_core3hub4afar*
+      .text._ZN17verge_broker_core3hub4live45_$LT$impl$u20$verge_broker_core..hub..Hub$GT$17deliver_from_afar17h*
       .text._ZN17verge_broker_core3hub5fetch45_$LT$impl$u20$verge_broker_core..hub..Hub$GT$*
       .text._ZN17verge_broker_core3hub5learn45_$LT$impl$u20$verge_broker_core..hub..Hub$GT$10keep_found17h*
       .text._ZN17verge_broker_core3hub5trail*
@@ -284,9 +432,13 @@ SECTIONS {
       .text._ZN17verge_broker_core3hub6leaves45_$LT$impl$u20$verge_broker_core..hub..Hub$GT$15take_leaf_frame17h*
       .text._ZN17verge_broker_core3hub6leaves45_$LT$impl$u20$verge_broker_core..hub..Hub$GT$6advise17h*
       .text._ZN17verge_broker_core3hub6leaves4Part10note_route17h*
+      .text._ZN17verge_broker_core3hub6leaves4Part11*
+      .text._ZN17verge_broker_core3hub6leaves4Part14note_own_route17h*
+      .text._ZN17verge_broker_core3hub6repair45_$LT$impl$u20$verge_broker_core..hub..Hub$GT$11send_*
       .text._ZN17verge_broker_core3hub6repair45_$LT$impl$u20$verge_broker_core..hub..Hub$GT$5learn17h*
       .text._ZN17verge_broker_core3hub6routes45_$LT$impl$u20$verge_broker_core..hub..Hub$GT$*
       .text._ZN17verge_broker_core3hub6strict45_$LT$impl$u20$verge_broker_core..hub..Hub$GT$8withhold17h*
+      .text._ZN17verge_broker_core3hub7reports45_$LT$impl$u20$verge_broker_core..hub..Hub$GT$9loss_with17h*
       .text._ZN17verge_broker_core3hub7restate9Overtaken4note17h*
       .text._ZN17verge_broker_core3hub8warnings45_$LT$impl$u20$verge_broker_core..hub..Hub$GT$1*
       .text._ZN17verge_broker_core4late6Notice*
@@ -297,10 +449,14 @@ SECTIONS {
       .text._ZN17verge_broker_core5rules5input*
       .text._ZN17verge_broker_core5shard1*
       .text._ZN17verge_broker_core5shard4turn11read_budget49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$*
+      .text._ZN17verge_broker_core5shard4turn4Turn11put_session17h*
       .text._ZN17verge_broker_core5shard5admin49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$1*
       .text._ZN17verge_broker_core5shard5admin49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$7clients17h*
       .text._ZN17verge_broker_core5shard5queue12backpressure49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$*
+      .text._ZN17verge_broker_core5shard5queue6expiry*
       .text._ZN17verge_broker_core5shard5queue6pa*
+      .text._ZN17verge_broker_core5shard5queue6reject49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$*
+      .text._ZN17verge_broker_core5shard5queue7cleanup*
       .text._ZN17verge_broker_core5shard5queue8*
       .text._ZN17verge_broker_core5shard6*
       .text._ZN17verge_broker_core5shard7offline13queue_summary*
@@ -310,8 +466,11 @@ SECTIONS {
       .text._ZN17verge_broker_core5shard7publish15delayed_publish49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$*
       .text._ZN17verge_broker_core5shard7publish49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$12take_publish17h*
       .text._ZN17verge_broker_core5shard7publish49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$6accept17h*
+      .text._ZN17verge_broker_core5shard7publish49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$8room_for17h*
+      .text._ZN17verge_broker_core5shard7publish4will49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$12publish_will17h*
       .text._ZN17verge_broker_core5shard7publish5*
       .text._ZN17verge_broker_core5shard7publish6fanout49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$10end_replay17h*
+      .text._ZN17verge_broker_core5shard7publish6fanout49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$12take_or_wait17h*
       .text._ZN17verge_broker_core5shard7publish6locate49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$*
       .text._ZN17verge_broker_core5shard7publish7*
       .text._ZN17verge_broker_core5shard7publish9fast_qos0*
@@ -324,6 +483,7 @@ SECTIONS {
       .text._ZN17verge_broker_core5shard8handover11last_values*
       .text._ZN17verge_broker_core5shard8handover11unreachable49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$1*
       .text._ZN17verge_broker_core5shard8handover12*
+      .text._ZN17verge_broker_core5shard8handover13roaming_token*
       .text._ZN17verge_broker_core5shard8handover15publish_barrier*
       .text._ZN17verge_broker_core5shard8handover16recovery_request49_$LT$impl$u20$verge_broker_core..shard..Shard$GT$*
       .text._ZN17verge_broker_core5shard8handover5*
@@ -336,18 +496,30 @@ SECTIONS {
       .text._ZN17verge_broker_core6copies6record*
       .text._ZN17verge_broker_core6leaves16neighbour_routes15NeighbourRoutes3set17h*
       .text._ZN17verge_broker_core6leaves4pins4Pins3set17h*
+      .text._ZN17verge_broker_core6leaves5frame9LeafFrame6encode17h*
+      .text._ZN17verge_broker_core6leaves5loans5Loans*
       .text._ZN17verge_broker_core6leaves6*
       .text._ZN17verge_broker_core6leaves7fetches7Fetches4open17h*
+      .text._ZN17verge_broker_core6leaves7fetches7Fetches9add_route17h*
       .text._ZN17verge_broker_core6leaves8*
+      .text._ZN17verge_broker_core6ledger7metrics*
       .text._ZN17verge_broker_core6places6*
       .text._ZN17verge_broker_core6realms6Realms5usage17h*
       .text._ZN17verge_broker_core6record*
+      .text._ZN17verge_broker_core6router11subscribers11Subscribers*
       .text._ZN17verge_broker_core6router4trie18LevelTrie$LT$V$GT$16*
+      .text._ZN17verge_broker_core6router4trie18LevelTrie$LT$V$GT$18get_or_insert_with17h*
       .text._ZN17verge_broker_core6router5entry*
+      .text._ZN17verge_broker_core6router5soles5Soles6remove17h*
       .text._ZN17verge_broker_core6router5table5Table*
+      .text._ZN17verge_broker_core6router6Router10set_re*
+      .text._ZN17verge_broker_core6router6Router12matches_from28_$u7b$$u7b$closure$u7d$$u7d$17h*
+      .text._ZN17verge_broker_core6router6Router9choose_by*
+      .text._ZN17verge_broker_core6router6narrow*
       .text._ZN17verge_broker_core6router6shared*
       .text._ZN17verge_broker_core6router7matches*
       .text._ZN17verge_broker_core6spread1*
+      .text._ZN17verge_broker_core6things6access*
       .text._ZN17verge_broker_core7planner3v2x*
       .text._ZN17verge_broker_core7planner6*
       .text._ZN17verge_broker_core7planner7Planner1*
@@ -355,68 +527,145 @@ SECTIONS {
       .text._ZN17verge_broker_core7planner7forward*
       .text._ZN17verge_broker_core7planner8*
       .text._ZN17verge_broker_core8arrivals*
+      .text._ZN17verge_broker_core8counters8Labelled3add17h*
+      .text._ZN17verge_broker_core8pressure8Pressure*
+      .text._ZN17verge_broker_core8retained11publication60_$LT$impl$u20$verge_broker_core..retained..RetainedValue$GT$11*
+      .text._ZN17verge_broker_core8retained6copies55_$LT$impl$u20$verge_broker_core..retained..Retained$GT$*
+      .text._ZN17verge_broker_core8retained7writers55_$LT$impl$u20$verge_broker_core..retained..Retained$GT$1*
+      .text._ZN17verge_broker_core8unrouted11UnroutedLog*
+      .text._ZN17verge_broker_core8warnings94_$LT$impl$u20$verge_warnings..host..Host$u20$for$u20$verge_broker_core..shared..NodeShared$GT$*
       .text._ZN182_$LT$serde_core..de..impls..$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$alloc..vec..Vec$LT$T$GT$$GT$..deserialize..VecVisitor$LT$T$GT$$u20$as$u20$serde_core..de..Visitor$GT$9visit_seq17h*
+      .text._ZN183_$LT$*
+      .text._ZN186_$LT$verge_rules..action.._..$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge_rules..action..PublishSpec$GT$..deserialize..__FieldVisitor$u20$as$u20$serde_core..de..Visitor$GT$*
+      .text._ZN187_$LT$verge..admin..*
+      .text._ZN189_$LT$verge..admin..*
+      .text._ZN18tracing_subscriber8registry*
       .text._ZN18verge_broker_types1*
+      .text._ZN18verge_broker_types5*
       .text._ZN18verge_broker_types6events1*
+      .text._ZN18verge_broker_types6filter*
       .text._ZN18verge_broker_types7message*
       .text._ZN18verge_broker_types7options1_97_$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge_broker_types..options..RealmQuota$GT$11deserialize17h*
       .text._ZN18verge_broker_types7rewrite*
       .text._ZN18verge_broker_types8template8Template5parse17h*
+      .text._ZN190_$LT$verge..admin..*
+      .text._ZN194_$LT$verge_config..dataflow.._..$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge_config..dataflow..*
+      .text._ZN195_$LT$verge_config..security.._..$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge_config..security..BackendSection$GT$..deserialize..__FieldVisitor$u20$as$u20$serde_core..de..Visitor$GT$9visit_str17h*
       .text._ZN19rustls_native_certs*
+      .text._ZN19serde_path_to_error*
+      .text._ZN201_$LT$verge*
+      .text._ZN203_$LT$verge*
+      .text._ZN204_$LT$verge..admin..queues..counts.._..$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge..admin..queues..counts..QueueCounts$GT$..deserialize..__FieldVisitor$u20$as$u20$serde_core..de..Visitor$GT$*
+      .text._ZN219_$LT$verge..admin..queues..declaration.._..$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge..admin..queues..declaration..QueueDeclaration$GT$..deserialize..__FieldVisitor$u20$as$u20$serde_core..de..Visitor$GT$*
+      .text._ZN21unicode_normalization*
       .text._ZN21verge_storage_rocksdb5error*
       .text._ZN21verge_storage_rocksdb5store10RocksStore11uncommitted17h*
       .text._ZN21verge_storage_rocksdb6backup*
       .text._ZN21verge_storage_rocksdb6damage*
+      .text._ZN21verge_storage_rocksdb6writer5queue5Queue6cancel17h*
       .text._ZN21verge_storage_rocksdb7*
       .text._ZN3aes8backends*
       .text._ZN3c*
       .text._ZN3de*
       .text._ZN3md58compress8compress17h*
       .text._ZN3rmp6*
+      .text._ZN3std2io5error5Error*
+      .text._ZN3std4sync4mpmc15Sender$LT$T$GT$8try_send17h*
+      .text._ZN3std4sync4mpmc17Receiver$LT$T$GT$4recv17h*
       .text._ZN3std4sync4mpmc4*
       .text._ZN3url*
       .text._ZN41_$LT$T$u20$as$u20$der..*
       .text._ZN46_$LT$T$u20$as$u20$serde_core..de..Expected$GT$3fmt17h*
+      .text._ZN48_$LT$$u5b$T$u5d$$u20$as$u20$core..fmt..Debug$GT$3fmt17h*
       .text._ZN48_$LT$T$u20$as$u20$http..extensions..AnyClone$GT$*
       .text._ZN4axum4*
       .text._ZN4axum7routing14method_routing25MethodRouter$LT$S$C$E$GT$14merge_for_path1*
+      .text._ZN4axum7routing14method_routing25MethodRouter$LT$S$C$E$GT$15call_with_state17h*
+      .text._ZN4core3ptr119drop_in_place$LT$verge*
+      .text._ZN4core3ptr120drop_in_place$LT$verge*
+      .text._ZN4core3ptr191drop_in_place$LT$*
+      .text._ZN4core3ptr39drop_in_place$LT$ureq..*
+      .text._ZN4core3ptr43drop_in_place$LT$verge_*
+      .text._ZN4core3ptr453drop_in_place$LT$*
+      .text._ZN4core3ptr456drop_in_place$LT$*
+      .text._ZN4core3ptr45drop_in_place$LT$serde_json..error..Error$GT$17h*
+      .text._ZN4core3ptr46drop_in_place$LT$u*
+      .text._ZN4core3ptr48drop_in_place$LT$verge..cli..*
+      .text._ZN4core3ptr48drop_in_place$LT$verge_ru*
+      .text._ZN4core3ptr56drop_in_place$LT$quinn_proto..connection..Connection$GT$17h*
+      .text._ZN4core3ptr58drop_in_place$LT$utoipa..openapi..*
+      .text._ZN4core3ptr59drop_in_place$LT$utoipa..openapi..schema..ObjectBuilder$GT$17h*
+      .text._ZN4core3ptr59drop_in_place$LT$verge_config..*
+      .text._ZN4core3ptr60drop_in_place$LT$verge_s*
+      .text._ZN4core3ptr62drop_in_place$LT$rustls..c*
+      .text._ZN4core3ptr66drop_in_place$LT$verge_broker_*
+      .text._ZN4core3ptr73drop_in_place$LT$verge_client..net..open..$u7b$$u7b$closure$u7d$$u7d$$GT$17h*
+      .text._ZN4core3ptr75drop_in_place$LT$verge..admin..*
       .text._ZN4core3ptr78drop_in_place$LT$verge..a*
       .text._ZN4core3ptr79drop_in_place$LT$verge..a*
+      .text._ZN4core3ptr80drop_in_place$LT$verge..a*
       .text._ZN4core3ptr81drop_in_place$LT$verge..admin..*
       .text._ZN4core3ptr82drop_in_place$LT$verge..a*
+      .text._ZN4core3ptr83drop_in_place$LT$verge..admin..*
+      .text._ZN4core3ptr84drop_in_place$LT$verge..*
+      .text._ZN4core3ptr85drop_in_place$LT$verge..admin..*
       .text._ZN4core3ptr86drop_in_place$LT$verge..*
+      .text._ZN4core3ptr87drop_in_place$LT$verge..admin..*
       .text._ZN4core3ptr88drop_in_place$LT$verge..*
+      .text._ZN4core3ptr89drop_in_place$LT$verge*
+      .text._ZN4core3ptr90drop_in_place$LT$verge..*
       .text._ZN4core3ptr92drop_in_place$LT$verge*
+      .text._ZN4core3ptr93drop_in_place$LT$verge..*
+      .text._ZN4core3ptr94drop_in_place$LT$verge_service..*
+      .text._ZN4core4iter6traits8iterator8Iterator1*
+      .text._ZN4core4iter6traits8iterator8Iterator6cmp_by17h*
       .text._ZN4core4iter6traits8iterator8Iterator8f*
       .text._ZN4core4iter8adapters1*
       .text._ZN4core4iter8adapters3*
+      .text._ZN4core4iter8adapters6filter15filter_try_fold28_$u7b$$u7b$closure$u7d$$u7d$17h*
+      .text._ZN4core5error5Error7*
       .text._ZN4core5slice29_$LT$impl$u20$$u5b$T$u5d$$GT$7reverse17h*
       .text._ZN4core5slice4sort6select1*
+      .text._ZN4core5slice4sort6select7ninther17h*
       .text._ZN4core5slice4sort6shared5pivot1*
       .text._ZN4core5slice4sort6shared9smallsort12s*
       .text._ZN4core5slice4sort6shared9smallsort18small_sort_general17h*
       .text._ZN4core5slice4sort6shared9smallsort19bidirectional_merge17h*
+      .text._ZN4core5slice4sort6shared9smallsort31small_sort_general_with_scratch17h*
+      .text._ZN4core5slice4sort6stable5drift16stable_quicksort17h*
       .text._ZN4core5slice4sort6stable9quicksort9quicksort*
       .text._ZN4core5slice4sort8unstable*
+      .text._ZN4core5slice6rotate10ptr_rotate17h*
+      .text._ZN4core6option15Option$LT$T$GT$6map_or17h*
       .text._ZN4core6option15Option$LT$T$GT$8and_then17h*
       .text._ZN4core6result19Result$LT$T$C$E$GT$8and_then17h*
+      .text._ZN4core9*
+      .text._ZN4dtoa*
       .text._ZN4foca27Foca$LT$T$C$C$C$RNG$C$B$GT$10apply_many17h*
       .text._ZN4foca27Foca$LT$T$C$C$C$RNG$C$B$GT$12*
       .text._ZN4foca27Foca$LT$T$C$C$C$RNG$C$B$GT$14attempt_rejoin17h*
+      .text._ZN4foca27Foca$LT$T$C$C$C$RNG$C$B$GT$18handle_self_update17h*
+      .text._ZN4foca27Foca$LT$T$C$C$C$RNG$C$B$GT$2*
+      .text._ZN4foca6member1*
+      .text._ZN4foca9broadcast19Broadcasts$LT$T$GT$20fill_with_len_prefix17h*
       .text._ZN4h*
       .text._ZN4idna*
       .text._ZN4ring10arithmetic*
       .text._ZN4ring2ec10curve255197ed255197signing14Ed25519KeyPair4sign17h*
       .text._ZN4ring2ec7suite_b3ops4p384*
       .text._ZN4ring3rsa1*
+      .text._ZN4ring3rsa7keypair24PrivateCrtPrime$LT$M$GT$3new17h*
       .text._ZN4ring3rsa7keypair7KeyPair15from_*
       .text._ZN4ring3rsa7keypair7KeyPair4sign17h*
+      .text._ZN4ring3rsa7keypair7KeyPair8from_der17h*
+      .text._ZN4ring3rsa7padding*
       .text._ZN4ring4aead7aes_gcm12*
       .text._ZN4ring4aead9algorithm22chacha20_poly1305_*
       .text._ZN4s*
       .text._ZN4time7parsing*
       .text._ZN4toml*
       .text._ZN4ureq*
+      .text._ZN4z*
       .text._ZN54_$LT$str$u20$as$u20$unicode_width..UnicodeWidthStr$GT$5width17h*
       .text._ZN57_$LT$*
       .text._ZN58_$LT$flate2..mem..Compress$u20$as$u20$flate2..zio..Ops$GT$3run17h*
@@ -431,12 +680,24 @@ SECTIONS {
       .text._ZN5alloc11collections9vec_deque21VecDeque$LT$T$C$A$GT$9wrap_copy17h*
       .text._ZN5alloc3vec16Vec$LT$T$C$A$GT$10retain_mut17h*
       .text._ZN5alloc3vec16Vec$LT$T$C$A$GT$6retain28_$u7b$$u7b$closure$u7d$$u7d$17h*
+      .text._ZN5alloc5boxed7convert*
+      .text._ZN5alloc5slice29_$LT$impl$u20$$u5b$T$u5d$$GT$11sort_by_key*
+      .text._ZN5alloc5slice29_$LT$impl$u20$$u5b$T$u5d$$GT$6repeat17h*
+      .text._ZN5crdts6*
       .text._ZN5hyper*
       .text._ZN5pkcs55pbes2*
       .text._ZN5quinn*
+      .text._ZN5rcgen11certificate22write_general_subtrees17h*
+      .text._ZN5rcgen3crl*
+      .text._ZN5rcgen8key_pair20SubjectPublicKeyInfo8from_der17h*
       .text._ZN5rstar9algorithm*
       .text._ZN5serde7private*
+      .text._ZN5tokio2io4util*
+      .text._ZN5tokio4sync4mpsc7bounded15Sender$LT$T$GT$13blocking_send17h*
+      .text._ZN5tokio7process3imp6orphan18drain_orphan_queue17h*
       .text._ZN5verge12packet_trace*
+      .text._ZN5verge3app5store15prefer_replicas17h*
+      .text._ZN5verge3app5tuner5Parts5tuner28_$u7b$$u7b$closure$u7d$$u7d$*
       .text._ZN5verge3app6things11ThingThread*
       .text._ZN5verge3cli3*
       .text._ZN5verge3cli5*
@@ -451,16 +712,19 @@ SECTIONS {
       .text._ZN5verge5admin5fleet76_$LT$impl$u20$verge_service..fleet..Host$u20$for$u20$verge..admin..Admin$GT$*
       .text._ZN5verge5admin5fleet9enrolment*
       .text._ZN5verge5admin5rules*
+      .text._ZN5verge5admin6access4bans7subject17h*
       .text._ZN5verge5admin6access5users*
       .text._ZN5verge5admin6access6import*
       .text._ZN5verge5admin6access7explain*
       .text._ZN5verge5admin6health*
+      .text._ZN5verge5admin6ledger11BooksAnswer3*
       .text._ZN5verge5admin6ledger1_91_$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge..admin..ledger..BooksAnswer$GT$11deserialize17h*
       .text._ZN5verge5admin6ledger1_92_$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge..admin..ledger..OpenedAnswer$GT$11deserialize17h*
       .text._ZN5verge5admin6ledger1_93_$LT$impl$u20$serde_core..de..Deserialize$u20$for$u20$verge..admin..ledger..SettledAnswer$GT$11deserialize17h*
       .text._ZN5verge5admin6queues*
       .text._ZN5verge5admin6t*
       .text._ZN5verge5admin7custody*
+      .text._ZN5verge5admin7members*
       .text._ZN5verge5admin7openapi8document17h*
       .text._ZN5verge5admin8messages*
       .text._ZN5verge5admin8overview6status28_$u7b$$u7b$closure$u7d$$u7d$*
@@ -468,11 +732,18 @@ SECTIONS {
       .text._ZN5verge5admin8warnings*
       .text._ZN5verge5admin9*
       .text._ZN5verge5files11FileService3*
+      .text._ZN5verge5files11FileService6handle17h*
       .text._ZN5verge5files6server10FileServer*
       .text._ZN5verge5files8download*
+      .text._ZN5verge5rules11bridge_task*
+      .text._ZN5verge5rules12dead_letters7Letters6*
+      .text._ZN5verge5rules5Rules5entry17h*
       .text._ZN5verge5rules5Rules5serve28_$u7b$$u7b$closure$u7d$$u7d$28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN5verge5rules6reader6Reader*
       .text._ZN5verge5rules7*
+      .text._ZN5verge5shard10connection1*
+      .text._ZN5verge5shard3tap*
+      .text._ZN5verge5shard4turn4read*
       .text._ZN5verge5shard4turn6Driver15poll_connection17h*
       .text._ZN5verge5shard5flush44_$LT$impl$u20$verge..shard..turn..Driver$GT$5write17h*
       .text._ZN5verge5shard7streams44_$LT$impl$u20$verge..shard..turn..Driver$GT$*
@@ -480,6 +751,7 @@ SECTIONS {
       .text._ZN5verge6access3jwt*
       .text._ZN5verge6access4link*
       .text._ZN5verge6access5c*
+      .text._ZN5verge6access5fetch39_$LT$impl$u20$verge..access..Access$GT$5fetch28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN5verge6access5grant*
       .text._ZN5verge6access5watch28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN5verge6access6Access3ask28_$u7b$$u7b$closure$u7d$$u7d$17h*
@@ -487,6 +759,7 @@ SECTIONS {
       .text._ZN5verge6access7backend*
       .text._ZN5verge6access9passwords13PasswordFiles4open17h*
       .text._ZN5verge6reload9Listeners5apply17h*
+      .text._ZN5verge6uplink6stream6Stream*
       .text._ZN5verge7mailbox5shard9Mailboxes13relay_through28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN5verge8listener2ws*
       .text._ZN5verge8listener3tls6stream*
@@ -495,8 +768,10 @@ SECTIONS {
       .text._ZN5verge8listener6accept10introduced28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN5verge8listener6accept5serve28_$u7b$$u7b$closure$u7d$$u7d$28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN5verge8listener6accept8farewell28_$u7b$$u7b$closure$u7d$$u7d$17h*
+      .text._ZN5verge8listener8Listener1*
       .text._ZN5verge8listener9transport*
       .text._ZN5verge9functions10deployment*
+      .text._ZN5verge9functions5trial5Trial*
       .text._ZN5verge9functions7running*
       .text._ZN5verge9preflight8problems17h*
       .text._ZN5wasmi*
@@ -504,122 +779,250 @@ SECTIONS {
       .text._ZN61_$LT$wasmi*
       .text._ZN62_$LT$verge*
       .text._ZN62_$LT$w*
+      .text._ZN63_$LT$r*
+      .text._ZN63_$LT$t*
+      .text._ZN63_$LT$ur*
+      .text._ZN64_$LT$verge*
       .text._ZN65_$LT$a*
+      .text._ZN65_$LT$s*
       .text._ZN65_$LT$t*
       .text._ZN65_$LT$u*
+      .text._ZN66_$LT$alloc..sync..Arc$LT$T$C$A$GT$$u20$as$u20$core..*
       .text._ZN66_$LT$core..option..Option$LT$T$GT$$u20$as$u20$core..fmt..Debug$GT$3fmt17h*
+      .text._ZN66_$LT$r*
+      .text._ZN66_$LT$s*
+      .text._ZN66_$LT$verge_client..net..NetError$u20$as$u20$core..fmt..Display$GT$3fmt17h*
+      .text._ZN66_$LT$verge_rules..*
       .text._ZN67_$LT$alloc..boxed..Box$LT$T$C$A$GT$$u20$as$u20$core..*
+      .text._ZN68_$LT$rustls*
+      .text._ZN68_$LT$verge..mesh..view..MemberView$u20$as$u20$core..clone..Clone$GT$5clone17h*
+      .text._ZN69_$LT$verge_storage..*
       .text._ZN69_$LT$verge_warnings..record..Record$u20$as$u20$core..clone..Clone$GT$5clone17h*
       .text._ZN6flate2*
+      .text._ZN6memchr4arch6x86_644avx210packedpair6Finder*
       .text._ZN6memchr6*
       .text._ZN6pbkdf211pbkdf2_hmac17h*
       .text._ZN6rustls12common_state11CommonState1*
+      .text._ZN6rustls12common_state5State*
       .text._ZN6rustls4conn10*
+      .text._ZN6rustls4conn26ConnectionCore$LT$Data$GT$11process_msg17h*
+      .text._ZN6rustls4conn26ConnectionCore$LT$Data$GT$7deframe17h*
+      .text._ZN6rustls4conn28ConnectionCommon$LT$Data$GT$*
       .text._ZN6rustls4msgs5codec5Codec10read_bytes17h*
+      .text._ZN6rustls4msgs7persist1*
       .text._ZN6rustls4msgs9handshake16ClientExtensions10into_owned17h*
       .text._ZN6rustls5tls121*
       .text._ZN6rustls5tls1312key_schedule18KeyScheduleTraffic*
       .text._ZN6rustls6client3ech8EchState*
       .text._ZN6rustls6client5tls121*
+      .text._ZN6rustls6client5tls1313*
+      .text._ZN6rustls6server11server_conn1*
       .text._ZN6rustls6server2hs1*
       .text._ZN6rustls6server5tls1*
+      .text._ZN6rustls6webpki6verify22verify_tls12_signature17h*
+      .text._ZN6rustls6webpki9pki_error17h*
+      .text._ZN6rustls8compress16CompressionCache15compression_for17h*
+      .text._ZN6utoipa7openapi1_88_$LT$impl$u20$serde_core..ser..Serialize$u20$for$u20$utoipa..openapi..RefOr$LT$T$GT$$GT$9serialize17h*
       .text._ZN6utoipa7openapi4path1_8*
       .text._ZN6utoipa7openapi4path8PathItem16merge_operations17h*
       .text._ZN6utoipa7openapi6schema1_8*
+      .text._ZN6webpki12subject_name42check_presented_id_conforms_to_constraints17h*
       .text._ZN6webpki3crl5types24IssuingDistributionPoint*
       .text._ZN70_$LT$F$u20$as$u20$axum..handler..Handler$LT$$LP$M$C$T1$RP$$C$S$GT$$GT$4call28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN70_$LT$clap_builder..builder..*
+      .text._ZN70_$LT$rustls..*
+      .text._ZN70_$LT$serde_*
       .text._ZN70_$LT$verge_rules..codec..Reader$u20$as$u20$serde_core..de..Visitor$GT$*
+      .text._ZN70_$LT$w*
+      .text._ZN71_$LT$der..*
       .text._ZN71_$LT$verge..a*
+      .text._ZN71_$LT$verge_storage..error..StoreError$u20$as$u20$core..*
       .text._ZN72_$LT$verge_*
       .text._ZN73_$LT$P$u20$as$u20$clap_builder..builder..value_parser..AnyValueParser$GT$9*
+      .text._ZN73_$LT$flate2..gz..bufread..Gz*
+      .text._ZN73_$LT$verge_mqtt_proto..*
       .text._ZN75_$LT$F$u20$as$u20$*
       .text._ZN75_$LT$c*
+      .text._ZN76_$LT$$*
       .text._ZN76_$LT$h*
+      .text._ZN76_$LT$serde_json..r*
+      .text._ZN77_$LT$verge..cli..api..Api$u20$as$u20$clap_builder..derive..FromArgMatches$GT$20from_arg_matches_mut17h*
+      .text._ZN77_$LT$verge_client..address..Address$u20$as$u20$core..str..traits..FromStr$GT$8from_str*
       .text._ZN77_$LT$verge_config..security..BackendSection$u20$as$u20$core..clone..Clone$GT$5clone17h*
+      .text._ZN77_$LT$verge_mesh*
       .text._ZN78_$LT$c*
       .text._ZN78_$LT$verge_rules..codec..Reader$u20$as$u20$serde_core..de..DeserializeSeed$GT$11deserialize17h*
+      .text._ZN79_$LT$quinn*
+      .text._ZN79_$LT$tokio_tungstenite..compat..AllowStd$LT$S$GT$$u20$as$u20$std..io..Write$GT$5*
+      .text._ZN79_$LT$verge_config..security..BackendSection$u20$as$u20$core..cmp..PartialEq$GT$2eq17h*
+      .text._ZN7anstyle5*
+      .text._ZN7asn1_rs10asn1_types3oid3Oid12to_id_string17h*
+      .text._ZN7polyval*
       .text._ZN7rocksdb10BinaryHeapI*
+      .text._ZN7rocksdb10BlobSource1*
       .text._ZN7rocksdb10BlobSource23MultiGetBlobFromOneFileERKNS_11ReadOptionsEmmRNS_10autovectorINS_15BlobReadRequestELm8EEEPm*
+      .text._ZN7rocksdb10BlobSource7GetBlobERKNS_11ReadOptionsERKNS_5SliceEmmmmNS_15CompressionTypeEPNS_18FilePrefetchBufferEPNS_13PinnableSliceEPm*
       .text._ZN7rocksdb10Compaction*
+      .text._ZN7rocksdb10EnvWrapper*
+      .text._ZN7rocksdb10FileSystem1*
+      .text._ZN7rocksdb10FileSystem2*
+      .text._ZN7rocksdb10GetContext17appendToReplayLogENS_9ValueTypeENS_5SliceES2_*
       .text._ZN7rocksdb10GetContext2*
       .text._ZN7rocksdb10GetContext9SaveValueERKNS_*
+      .text._ZN7rocksdb10JobContextC2Eib*
+      .text._ZN7rocksdb10ParseArrayI*
+      .text._ZN7rocksdb10Statistics16CreateFromStringERKNS_13ConfigOptionsERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEPSt10shared_ptrIS0_E*
       .text._ZN7rocksdb10TableCache2*
+      .text._ZN7rocksdb10TableCache3GetERKNS_11ReadOptionsERKNS_21InternalKeyComparatorERKNS_12FileMetaDataERKNS_5SliceEPNS_10GetContextERKNS_16MutableCFOptionsEPNS_13HistogramImplEbim*
       .text._ZN7rocksdb10TableCache8MultiGetERKNS_11ReadOptionsERKNS_21InternalKeyComparatorERKNS_12FileMetaDataEPKNS_15MultiGetContext5RangeERKNS_16MutableCFOptionsEPNS_13HistogramImplEbbiPNS_24BasicTypedCacheInterfaceINS_11TableReaderELNS_14CacheEntryRoleE13EPNS_5CacheEE11TypedHandleE*
       .text._ZN7rocksdb10VersionSet10TryRecoverERKSt6vectorINS_22ColumnFamilyDescriptorESaIS2_EEbRKS1_INSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEESaISC_EEPSC_Pb*
       .text._ZN7rocksdb10VersionSet15ApproximateSizeERKNS_*
       .text._ZN7rocksdb10VersionSet17MakeInputIteratorERKNS_11ReadOptionsEPKNS_10CompactionEPNS_18RangeDelAggregatorERKNS_11FileOptionsERKSt8optionalIKNS_5SliceEESH_b*
+      .text._ZN7rocksdb10VersionSet18VerifyFileMetadataERKNS_11ReadOptionsEPNS_16ColumnFamilyDataERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEiRKNS_12FileMetaDataE*
       .text._ZN7rocksdb10VersionSet20GetLiveFilesMetaDataEPSt6vectorINS_16LiveFileMetaDataESaIS2_EE*
+      .text._ZN7rocksdb10VersionSet21ProcessManifestWritesERSt5dequeINS0_14ManifestWriterESaIS2_EEPNS_17InstrumentedMutexEPNS_11FSDirectoryEbPKNS_19ColumnFamilyOptionsERKNS_11ReadOptionsERKNS_12WriteOptionsE.cold*
+      .text._ZN7rocksdb10VersionSet23ReopenManifestForAppendERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEE*
+      .text._ZN7rocksdb10VersionSet25TryRecoverFromOneManifestERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEERKSt6vectorINS_22ColumnFamilyDescriptorESaISA_EEbPS6_Pb*
+      .text._ZN7rocksdb10VersionSet30ListColumnFamiliesFromManifestERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEPNS_10FileSystemEPSt6vectorIS6_SaIS6_EE*
+      .text._ZN7rocksdb10VersionSet5ResetEv*
+      .text._ZN7rocksdb10VersionSetC2ERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEPKNS_18ImmutableDBOptionsERKNS_16MutableDBOptionsERKNS_11FileOptionsEPNS_5CacheEPNS_18WriteBufferManagerEPNS_15WriteControllerEPNS_16BlockCacheTracerERKSt10shared_ptrINS_8IOTracerEES8_S8_S8_PNS_12ErrorHandlerEb*
+      .text._ZN7rocksdb10VersionSetD2Ev*
       .text._ZN7rocksdb10WalManager1*
       .text._ZN7rocksdb10WriteBatch1*
+      .text._ZN7rocksdb10WriteBatch5*
+      .text._ZN7rocksdb10WriteBatch6DeleteE*
+      .text._ZN7rocksdb10WriteBatchC1ERKS0_*
       .text._ZN7rocksdb10WriteBatchC2E*
+      .text._ZN7rocksdb10autovectorINS_12UserKeyRangeELm8EE*
+      .text._ZN7rocksdb10autovectorINS_13FSReadRequestELm32EE*
+      .text._ZN7rocksdb10autovectorINS_16*
       .text._ZN7rocksdb10autovectorISt*
       .text._ZN7rocksdb10trie_index1*
       .text._ZN7rocksdb10trie_index9*
+      .text._ZN7rocksdb11MemTableRep*
       .text._ZN7rocksdb11MergeHelper1*
       .text._ZN7rocksdb11StackableDB*
+      .text._ZN7rocksdb11VersionEdit18DecodeNewFile4FromEPNS_5SliceERiRmRbRSt6vectorISt4pairIiNS_12FileMetaDataEESaIS9_EERS8_*
+      .text._ZN7rocksdb11VersionEditC1EOS0_*
       .text._ZN7rocksdb11VersionEditC2E*
       .text._ZN7rocksdb11clock_cache14BaseClockTable*
       .text._ZN7rocksdb11clock_cache15ClockCacheShardINS0_*
+      .text._ZN7rocksdb11clock_cache19AutoHyperClockCacheD*
+      .text._ZN7rocksdb11clock_cache19AutoHyperClockTable1*
       .text._ZN7rocksdb11clock_cache19AutoHyperClockTable5E*
+      .text._ZN7rocksdb11clock_cache19BaseHyperClockCacheINS0_20FixedHyperClockTableEE*
       .text._ZN7rocksdb11clock_cache20FixedHyperClock*
+      .text._ZN7rocksdb12BlockFetcher22ReadAsyncBlockContentsEv*
+      .text._ZN7rocksdb12BlockFetcherC2EPNS_22RandomAccessFileReaderEPNS_18FilePrefetchBufferERKNS_6FooterERKNS_11ReadOptionsERKNS_11BlockHandleEPNS_13BlockContentsERKNS_16ImmutableOptionsEbbNS_9BlockTypeENS_10UnownedPtrINS_12DecompressorEEERKNS_22PersistentCacheOptionsEPNS_15MemoryAllocatorESR_bSt8optionalISt17reference_wrapperINS_29ReadScopedBlockBufferProviderEEE*
       .text._ZN7rocksdb12CacheWrapper*
       .text._ZN7rocksdb12ChargedCache*
+      .text._ZN7rocksdb12ErrorHandler10SetBGErrorERKNS_6StatusENS_21BackgroundErrorReasonEb*
       .text._ZN7rocksdb12ErrorHandler2*
+      .text._ZN7rocksdb12EventHelpers2*
+      .text._ZN7rocksdb12FileMetaDataC2E*
+      .text._ZN7rocksdb12IndexBuilder18CreateIndexBuilderENS_22BlockBasedTableOptions9IndexTypeEPKNS_21InternalKeyComparatorEPKNS_25InternalKeySliceTransformEbRKS1_mbPNS_10StatisticsE*
+      .text._ZN7rocksdb12MergeContext11PushOperandERKNS_5SliceEb*
       .text._ZN7rocksdb12Re*
       .text._ZN7rocksdb12ShardedCacheINS_11clock_cache15ClockCacheShardINS1_*
+      .text._ZN7rocksdb12ShardedCacheINS_9lru_cache13LRUCacheShardEED*
       .text._ZN7rocksdb12TracerHelper1*
       .text._ZN7rocksdb12WBWIMemTable*
+      .text._ZN7rocksdb12_GLOBAL__N_111SkipListRep17*
       .text._ZN7rocksdb12_GLOBAL__N_113*
       .text._ZN7rocksdb12_GLOBAL__N_115Hash*
+      .text._ZN7rocksdb12_GLOBAL__N_115PosixFileSystem17ReuseWritableFileERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEES9_RKNS_11FileOptionsEPSt10unique_ptrINS_14FSWritableFileESt14default_deleteISE_EEPNS_14IODebugContextE*
+      .text._ZN7rocksdb12_GLOBAL__N_115PosixFileSystem2*
+      .text._ZN7rocksdb12_GLOBAL__N_115PrintLevelStatsEPcmRKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEERKSt3mapINS_13LevelStatTypeEdSt4lessISB_ESaISt4pairIKSB_dEEE.constprop.0*
       .text._ZN7rocksdb12_GLOBAL__N_116MemTableInserter10*
+      .text._ZN7rocksdb12_GLOBAL__N_116MemTableInserter13DeleteRangeCFEjRKNS_5SliceES4_*
+      .text._ZN7rocksdb12_GLOBAL__N_116MemTableInserter14*
       .text._ZN7rocksdb12_GLOBAL__N_116MemTableInserter7MergeCFEjRKNS_5SliceES4_*
+      .text._ZN7rocksdb12_GLOBAL__N_116MemTableInserter8*
       .text._ZN7rocksdb12_GLOBAL__N_116MemTableInserter9PutCFImplIZNS1_1*
       .text._ZN7rocksdb12_GLOBAL__N_117*
+      .text._ZN7rocksdb12_GLOBAL__N_119*
       .text._ZN7rocksdb12_GLOBAL__N_121Pr*
       .text._ZN7rocksdb12_GLOBAL__N_122Le*
+      .text._ZN7rocksdb12_GLOBAL__N_123BuiltinZ*
       .text._ZN7rocksdb12_GLOBAL__N_123EncryptedFileSystemImpl*
       .text._ZN7rocksdb12_GLOBAL__N_126UniversalCompactionBuilder*
+      .text._ZN7rocksdb12_GLOBAL__N_127Standard128RibbonBitsReader*
       .text._ZN7rocksdb12_GLOBAL__N_128Composite*
       .text._ZN7rocksdb12_GLOBAL__N_128S*
       .text._ZN7rocksdb12_GLOBAL__N_129*
       .text._ZN7rocksdb12_GLOBAL__N_13*
+      .text._ZN7rocksdb12_GLOBAL__N_18PosixEnv11LoadLibraryERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEES9_PSt10shared_ptrINS_14DynamicLibraryEE*
       .text._ZN7rocksdb12_GLOBAL__N_18Repairer*
       .text._ZN7rocksdb12_GLOBAL__N_19VectorRep*
       .text._ZN7rocksdb13BlobLog*
       .text._ZN7rocksdb13CompactionJob*
       .text._ZN7rocksdb13D*
+      .text._ZN7rocksdb13IOTrace*
       .text._ZN7rocksdb13InternalStats11*
       .text._ZN7rocksdb13InternalStats14Dump*
       .text._ZN7rocksdb13InternalStats26*
+      .text._ZN7rocksdb13InternalStats3*
       .text._ZN7rocksdb13ObjectLibrary12FactoryEntryI*
+      .text._ZN7rocksdb13PosixMmapFile1*
       .text._ZN7rocksdb13S*
+      .text._ZN7rocksdb14AutoRollLoggerC2ERKSt10shared_ptrINS_10FileSystemEERKS1_INS_11SystemClockEERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEESH_mmmNS_12InfoLogLevelE*
       .text._ZN7rocksdb14BlobFileReader*
       .text._ZN7rocksdb14CheckpointImpl*
       .text._ZN7rocksdb14DBImplReadOnly*
+      .text._ZN7rocksdb14IndexBlockIter20BinaryBlockIndexSeekERKNS_5SliceEPjjjS4_Pb*
       .text._ZN7rocksdb14IndexBlockIter8*
+      .text._ZN7rocksdb14InlineSkipListIRKNS_11MemTableRep13KeyComparatorEE10CorruptionEPNS5_4NodeES7_b*
       .text._ZN7rocksdb14M*
+      .text._ZN7rocksdb14ObjectRegistry15NewStaticObjectIKNS_10ComparatorEEENS_6StatusERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEPPT_*
       .text._ZN7rocksdb14ObjectRegistry24GetOrCreateManagedObjectINS_15MemoryAllocatorEEENS_6StatusERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEPSt10shared_ptrIT_ERKSt8functionIFS3_PSD_EE*
+      .text._ZN7rocksdb14ObjectRegistry9NewObjectIKNS_10ComparatorEEENS_6StatusERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEPPT_PSt10unique_ptrISD_St14default_deleteISD_EE*
+      .text._ZN7rocksdb14ObjectRegistry9NewObjectINS_10*
+      .text._ZN7rocksdb14ObjectRegistry9NewObjectINS_11*
+      .text._ZN7rocksdb14ObjectRegistry9NewObjectINS_3*
+      .text._ZN7rocksdb14OptionTypeInfoC2E*
+      .text._ZN7rocksdb14SerializeArrayI*
+      .text._ZN7rocksdb14VersionBuilder3Rep11CaptureUndoEPKNS_11VersionEditE*
+      .text._ZN7rocksdb14VersionBuilder3Rep16ToggleMapEntriesISt*
+      .text._ZN7rocksdb14VersionBuilder3Rep19*
+      .text._ZN7rocksdb14VersionBuilder3Rep21ApplyBlobFileAdditionERKNS_16BlobFileAdditionE*
       .text._ZN7rocksdb15BlobFile*
       .text._ZN7rocksdb15BlockBasedTable12DumpKeyValueERKNS_5SliceES3_RSob*
       .text._ZN7rocksdb15BlockBasedTable14*
+      .text._ZN7rocksdb15BlockBasedTable15ApproximateSizeERKNS_11ReadOptionsERKNS_5SliceES6_NS_17TableReaderCallerE*
+      .text._ZN7rocksdb15BlockBasedTable19ApproximateOffsetOfERKNS_11ReadOptionsERKNS_5SliceENS_17TableReaderCallerE*
+      .text._ZN7rocksdb15BlockBasedTable21ApproximateKeyAnchorsERKNS_11ReadOptionsERSt6vectorINS_11TableReader6AnchorESaIS6_EE*
+      .text._ZN7rocksdb15BlockBasedTable22VerifyChecksumInBlocksERKNS_11ReadOptionsEPNS_20InternalIteratorBaseINS_10IndexValueEEE*
+      .text._ZN7rocksdb15BlockBasedTable26VerifyChecksumInMetaBlocksERKNS_11ReadOptionsEPNS_20InternalIteratorBaseINS_5SliceEEE*
       .text._ZN7rocksdb15BlockBasedTable3GetERKNS_11ReadOptionsERKNS_5SliceEPNS_10GetContextEPKNS_14SliceTransformEb*
+      .text._ZN7rocksdb15BlockBasedTable4OpenERKNS_11ReadOptionsERKNS_16ImmutableOptionsERKNS_10EnvOptionsERKNS_22BlockBasedTableOptionsERKNS_21InternalKeyComparatorEOSt10unique_ptrINS_22RandomAccessFileReaderESt14default_deleteISH_EEmhPSG_INS_11TableReaderESI_ISM_EEmSt10shared_ptrINS_23CacheReservationManagerEERKSQ_IKNS_14SliceTransformEENS_10UnownedPtrINS_18CompressionManagerEEEbbibmbPNS_17TailPrefetchStatsEPNS_16BlockCacheTracerEmRKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEmSt5arrayImLm2EEbbPNS_10BlobSourceE.cold*
       .text._ZN7rocksdb15BlockBasedTable8*
       .text._ZN7rocksdb15BlockBasedTable9DumpTableEPNS_12WritableFileEb*
       .text._ZN7rocksdb15BlockPrefetcher16PrefetchIfNeededEPKNS_15BlockBasedTable3RepERKNS_11BlockHandleEmbbRKNS_11ReadOptionsERKSt8functionIFvbRmSC_EEb*
       .text._ZN7rocksdb15Comp*
+      .text._ZN7rocksdb15ConcurrentArena12AllocateImplIZNS0_8AllocateEmEUlvE_EEPcmbRKT_*
       .text._ZN7rocksdb15DBImplSecondary*
+      .text._ZN7rocksdb15DeleteScheduler11MarkAsTrashERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEbPS6_*
+      .text._ZN7rocksdb15DeleteScheduler15DeleteTrashFileERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEES8_bPmPb*
+      .text._ZN7rocksdb15DeleteScheduler20BackgroundEmptyTrashEv*
       .text._ZN7rocksdb15F*
       .text._ZN7rocksdb15HashIndexReader*
       .text._ZN7rocksdb15MemoryAllocator16CreateFromStringERKNS_13ConfigOptionsERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEPSt10shared_ptrIS0_E*
       .text._ZN7rocksdb15MergingIterator1*
       .text._ZN7rocksdb15MergingIterator2*
+      .text._ZN7rocksdb15MergingIterator4*
       .text._ZN7rocksdb15MergingIterator8SeekImplERKNS_5SliceEmb*
+      .text._ZN7rocksdb15MergingIteratorC*
       .text._ZN7rocksdb15Re*
       .text._ZN7rocksdb15SstFileMetaData*
+      .text._ZN7rocksdb15TablePropertiesC1ERKS0_*
       .text._ZN7rocksdb15TablePropertiesC2E*
       .text._ZN7rocksdb15TimedFileSystem*
+      .text._ZN7rocksdb16Blob*
       .text._ZN7rocksdb16BlockPrefixIndex*
+      .text._ZN7rocksdb16ChrootFileSystem*
+      .text._ZN7rocksdb16ClippingIterator*
+      .text._ZN7rocksdb16ColumnFamilyData10SetOptionsERKNS_9DBOptionsERKSt13unordered_mapINSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEESA_St4hashISA_ESt8equal_toISA_ESaISt4pairIKSA_SA_EEE*
+      .text._ZN7rocksdb16ColumnFamilyData26RangesOverlapWithMemtablesERKNS_10autovectorINS_12UserKeyRangeELm8EEEPNS_12SuperVersionEbPb*
       .text._ZN7rocksdb16ColumnFamilyDataC2EjRKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEPNS_7VersionEPNS_5CacheEPNS_18WriteBufferManagerERKNS_19ColumnFamilyOptionsERKNS_18ImmutableDBOptionsEPKNS_11FileOptionsEPNS_15ColumnFamilySetEPNS_16BlockCacheTracerERKSt10shared_ptrINS_8IOTracerEES8_S8_bb*
       .text._ZN7rocksdb16CompactionPicker1*
       .text._ZN7rocksdb16CompactionPicker2*
@@ -629,60 +1032,124 @@ SECTIONS {
       .text._ZN7rocksdb16MemTableIterator11SeekForPrevERKNS_5SliceE*
       .text._ZN7rocksdb16MutableCFOptionsC2E*
       .text._ZN7rocksdb16PlainTableReader*
+      .text._ZN7rocksdb16ReadOnlyMemTable22ProtectSealedBlobFilesERKSt10shared_ptrINS_24BlobFilePartitionManagerEERKSt6vectorImSaImEE*
       .text._ZN7rocksdb16TimestampUpdaterISt8functionIFmjEEE*
       .text._ZN7rocksdb17C*
+      .text._ZN7rocksdb17FilterB*
       .text._ZN7rocksdb17PlainTable*
+      .text._ZN7rocksdb17PosixRandomRWFile*
+      .text._ZN7rocksdb18ArenaWrappedDBIter7*
       .text._ZN7rocksdb18BlockCreateContext6CreateINS_*
       .text._ZN7rocksdb18CoalescingIterator*
+      .text._ZN7rocksdb18CompactionIterator18RelocateBlobValuesERKSt6vectorISt4pairImNS_13PinnableSliceEESaIS4_EE*
+      .text._ZN7rocksdb18CompactionIterator22SerializeEntityAfterGCERKSt6vectorINS_10WideColumnESaIS2_EERKS1_ISt4pairImNS_9BlobIndexEESaIS9_EERKS1_IS7_ImNS_13PinnableSliceEESaISF_EESD_*
+      .text._ZN7rocksdb18CompactionIterator32ExtractLargeColumnValuesIfNeededEv*
       .text._ZN7rocksdb18CompactionIteratorC2EPNS_20InternalIteratorBaseINS_5SliceEEEPKNS_10ComparatorEPNS_11MergeHelperEmPSt6vectorImSaImEEmmmPKNS_15SnapshotCheckerEPNS_3EnvEbPNS_28CompactionRangeDelAggregatorEPNS_15BlobFileBuilderEbbRKSt6atomicIbE*
+      .text._ZN7rocksdb18CompactionJobStats*
       .text._ZN7rocksdb18CuckooTable*
+      .text._ZN7rocksdb18FS*
       .text._ZN7rocksdb18FilePickerMultiGet*
       .text._ZN7rocksdb18FilePrefetchBuffer13PrefetchAsyncERKNS_9IOOptionsEPNS_22RandomAccessFileReaderEmmPNS_5SliceE*
+      .text._ZN7rocksdb18FilePrefetchBuffer15AbortOutdatedIOEm*
       .text._ZN7rocksdb18FilePrefetchBuffer16PrefetchInternalERKNS_9IOOptionsEPNS_22RandomAccessFileReaderEmmmRb*
+      .text._ZN7rocksdb18FilePrefetchBuffer17*
+      .text._ZN7rocksdb18FilePrefetchBuffer26HandleOverlappingAsyncDataERKNS_9IOOptionsEPNS_22RandomAccessFileReaderEmmmRbRmS7_*
       .text._ZN7rocksdb18GenericRateLimiter1*
+      .text._ZN7rocksdb18GenericRateLimiterD2Ev*
+      .text._ZN7rocksdb18ImmutableCFOptionsC2ERK*
       .text._ZN7rocksdb18ImmutableDBOptionsC2E*
+      .text._ZN7rocksdb18LogReaderContainer*
+      .text._ZN7rocksdb18P*
       .text._ZN7rocksdb18ReactiveVersionSet*
+      .text._ZN7rocksdb18RibbonFilterPolicy*
+      .text._ZN7rocksdb18SstFileManagerImpl10*
+      .text._ZN7rocksdb18SubcompactionState*
+      .text._ZN7rocksdb18SystemClockWrapper*
       .text._ZN7rocksdb18VersionStorageInfoC2EPKNS_21InternalKeyComparatorEPKNS_10ComparatorEiNS_15CompactionStyleEPS0_bNS_22EpochNumberRequirementEPNS_11SystemClockEjNS_17OffpeakTimeOptionE*
+      .text._ZN7rocksdb18VersionStorageInfoD2Ev*
       .text._ZN7rocksdb18WritableFileWriter11WriteDirectERKNS_9IOOptionsE*
       .text._ZN7rocksdb18WritableFileWriter2*
+      .text._ZN7rocksdb18WritableFileWriter9RangeSyncERKNS_9IOOptionsEmm*
+      .text._ZN7rocksdb18WriteBatchInternal10InsertIntoEP*
+      .text._ZN7rocksdb18WriteBatchInternal11*
       .text._ZN7rocksdb18WriteBatchInternal12*
+      .text._ZN7rocksdb18WriteBatchInternal2*
+      .text._ZN7rocksdb18WriteBatchInternal5*
       .text._ZN7rocksdb18WriteBatchInternal6*
+      .text._ZN7rocksdb18WriteBatchInternal9PutEntityEPNS_10WriteBatchEjRKNS_5SliceERKSt6vectorINS_10WideColumnESaIS7_EE*
       .text._ZN7rocksdb19ColumnFamilyOptionsC2E*
+      .text._ZN7rocksdb19Comp*
+      .text._ZN7rocksdb19CuckooTableIterator*
+      .text._ZN7rocksdb19Deco*
+      .text._ZN7rocksdb19ExternalSstFileInfo*
+      .text._ZN7rocksdb19LogsWithPrepTracker*
       .text._ZN7rocksdb19MultiCfIteratorImplINS_*
       .text._ZN7rocksdb19PinnableWideColumns*
+      .text._ZN7rocksdb19PosixSequentialFile1*
+      .text._ZN7rocksdb19SuperVersionContextC2E*
+      .text._ZN7rocksdb19ThreadStatusUpdater19NewColumnFamilyInfoEPKvRKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEES2_SA_*
       .text._ZN7rocksdb20FIFOCompactionPicker*
+      .text._ZN7rocksdb20ForwardLevelIterator*
+      .text._ZN7rocksdb20PartitionIndexReader31EraseFromCacheBeforeDestructionEj*
       .text._ZN7rocksdb20PlainTable*
+      .text._ZN7rocksdb20W*
+      .text._ZN7rocksdb21CTREncryptionProvider*
       .text._ZN7rocksdb21Encrypted*
+      .text._ZN7rocksdb21FullFilterBlockReader*
       .text._ZN7rocksdb21ImportColumnFamilyJob*
       .text._ZN7rocksdb21IngestExternalFileArg*
       .text._ZN7rocksdb21LevelCompactionPicker14PickCompactionERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEERKNS_16MutableCFOptionsERKNS_16MutableDBOptionsERKSt6vectorImSaImEEPKNS_15SnapshotCheckerEPNS_18VersionStorageInfoEPNS_9LogBufferES8_b*
+      .text._ZN7rocksdb21PosixMmapReadableFile*
       .text._ZN7rocksdb21T*
       .text._ZN7rocksdb22BlockBasedTableBuilder20MaybeEnterUnbufferedEPKNS_5SliceE*
       .text._ZN7rocksdb22BlockBasedTableBuilder22ParallelCompressionRep*
+      .text._ZN7rocksdb22BlockBasedTableBuilder23*
+      .text._ZN7rocksdb22BlockBasedTableBuilder29BuildEmbeddedWideColumnEntityERKNS_5SliceEPb*
       .text._ZN7rocksdb22BlockBasedTableBuilder3RepC2ERKNS_22BlockBasedTableOptionsERKNS_19TableBuilderOptionsEPNS_18WritableFileWriterE*
+      .text._ZN7rocksdb22BlockBasedTableBuilder3RepD2Ev*
+      .text._ZN7rocksdb22BlockBasedTableBuilder8BGWorkerERNS0_15WorkingAreaPairE*
+      .text._ZN7rocksdb22BlockBasedTableOptionsC2E*
+      .text._ZN7rocksdb22ColumnFamilyHandleImpl13GetDescriptorEPNS_22ColumnFamilyDescriptorE*
+      .text._ZN7rocksdb22ColumnFamilyHandleImplD2Ev*
       .text._ZN7rocksdb22Compaction*
       .text._ZN7rocksdb22M*
       .text._ZN7rocksdb22PlainTableIndexBuilder*
       .text._ZN7rocksdb22RandomAccessFileReader17ReadAsyncCallbackERNS_13FSReadRequestEPv*
       .text._ZN7rocksdb22RandomAccessFileReader9ReadAsyncERNS_13FSReadRequestERKNS_9IOOptionsESt8functionIFvS2_PvEES7_PS7_PS6_IFvS7_EEPSt10unique_ptrIvSC_EPNS_14IODebugContextEPNS_30AlignedBufferAllocationContextE*
+      .text._ZN7rocksdb23BinarySearchIndexReader*
       .text._ZN7rocksdb23BlockBasedTableIterator1*
+      .text._ZN7rocksdb23BlockBasedTableIterator2*
       .text._ZN7rocksdb23BlockBasedTableIterator3*
+      .text._ZN7rocksdb23BlockBasedTableIterator4*
       .text._ZN7rocksdb23BlockBasedTableIterator7PrepareEPKNS_13MultiScanArgsE*
+      .text._ZN7rocksdb23BlockBasedTableIterator8SeekImplEPKNS_5SliceEb*
       .text._ZN7rocksdb23BlockBasedTableTypeInfoC2Ev*
+      .text._ZN7rocksdb23FilterBlockReaderCommonINS_21ParsedFullFilterBlockEE*
+      .text._ZN7rocksdb23For*
+      .text._ZN7rocksdb23FullTypedCache*
       .text._ZN7rocksdb23GenerateOneFileChecksumEPNS_10FileSystemERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEPNS_22FileChecksumGenFactoryES9_PS7_SC_mbRSt10shared_ptrINS_8IOTracerEEPNS_11RateLimiterERKNS_11ReadOptionsEPNS_10StatisticsEPNS_11SystemClockERKNS_11FileOptionsE*
+      .text._ZN7rocksdb23ReverseRangeDelIterator*
       .text._ZN7rocksdb23WideColumnSerialization*
+      .text._ZN7rocksdb23ZSTD*
       .text._ZN7rocksdb24BlobFilePartitionManager*
       .text._ZN7rocksdb24FileSystemTracingWrapper1*
+      .text._ZN7rocksdb24FileSystemTracingWrapper9*
+      .text._ZN7rocksdb24New*
       .text._ZN7rocksdb24P*
       .text._ZN7rocksdb24T*
       .text._ZN7rocksdb25Blo*
       .text._ZN7rocksdb25CacheWithSecondaryAdapter*
       .text._ZN7rocksdb25Comp*
+      .text._ZN7rocksdb25DataBlockHashIndexBuilder*
       .text._ZN7rocksdb25ListColumnFamiliesHandler*
       .text._ZN7rocksdb25ReadAndParseBlockFromFileINS_2*
+      .text._ZN7rocksdb25TruncatedRangeDelIterator*
       .text._ZN7rocksdb25UniversalCompactionPicker14PickCompactionERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEERKNS_16MutableCFOptionsERKNS_16MutableDBOptionsERKSt6vectorImSaImEEPKNS_15SnapshotCheckerEPNS_18VersionStorageInfoEPNS_9LogBufferES8_b*
       .text._ZN7rocksdb26AttributeGroupIteratorImpl*
+      .text._ZN7rocksdb26Compact*
       .text._ZN7rocksdb26T*
+      .text._ZN7rocksdb27AdvancedColumnFamilyOptionsC2Ev*
+      .text._ZN7rocksdb27B*
       .text._ZN7rocksdb27CacheReservationManagerImplILNS_14CacheEntryRoleE1*
       .text._ZN7rocksdb27CacheReservationManagerImplILNS_14CacheEntryRoleE6EE*
       .text._ZN7rocksdb27CacheReservationManagerImplILNS_14CacheEntryRoleE7EE2*
@@ -691,28 +1158,47 @@ SECTIONS {
       .text._ZN7rocksdb27E*
       .text._ZN7rocksdb28FSRandomRWFileTracingWrapper*
       .text._ZN7rocksdb28FSWritableFileTracingWrapper*
+      .text._ZN7rocksdb28FragmentedRangeTombstoneListC2ESt10unique_ptrINS_20InternalIteratorBaseINS_5SliceEEESt14default_deleteIS4_EERKNS_21InternalKeyComparatorEbRKSt6vectorImSaImEEb*
+      .text._ZN7rocksdb28I*
+      .text._ZN7rocksdb28PartitionedFilterBlockReader31EraseFromCacheBeforeDestructionEj*
+      .text._ZN7rocksdb29A*
       .text._ZN7rocksdb29EmbeddedBlobResolvingIteratorILb*
       .text._ZN7rocksdb29S*
+      .text._ZN7rocksdb29UserDefinedIndexReaderWrapper*
       .text._ZN7rocksdb29Ver*
       .text._ZN7rocksdb2DB1*
       .text._ZN7rocksdb2DB2*
       .text._ZN7rocksdb2DB8*
+      .text._ZN7rocksdb2db21DBCommon$LT$T$C$D$GT$10*
       .text._ZN7rocksdb30P*
       .text._ZN7rocksdb30UserDefined*
       .text._ZN7rocksdb31User*
       .text._ZN7rocksdb32FSRandomAccessFileTracingWrapper*
       .text._ZN7rocksdb33Co*
       .text._ZN7rocksdb33InstallMemtableAtomicFlushResultsEPKNS_10autovectorIPNS_12MemTableListELm8EEERKNS0_IPNS_16ColumnFamilyDataELm8EEERKNS0_IPKNS0_IPNS_16ReadOnlyMemTableELm8EEELm8EEEPNS_10VersionSetEPNS_19LogsWithPrepTrackerEPNS_17InstrumentedMutexERKNS0_IPNS_12FileMetaDataELm8EEERKNS0_IPNSt7__cxx114listISt10unique_ptrINS_12FlushJobInfoESt14default_deleteISX_EESaIS10_EEELm8EEEPSD_PNS_11FSDirectoryEPNS_9LogBufferE*
+      .text._ZN7rocksdb33ReadAndVerifySimpleGen2BlobRecordERKNS_11ReadOptionsEPNS_22RandomAccessFileReaderEmmmNS_12ChecksumTypeEjNS_15CompressionTypeEPc*
+      .text._ZN7rocksdb33TimestampTablePropertiesCollector*
+      .text._ZN7rocksdb3Env16CreateFromStringERKNS_13ConfigOptionsERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEPPS0_*
       .text._ZN7rocksdb3log22FragmentBufferedReader*
       .text._ZN7rocksdb3log6Reader2*
+      .text._ZN7rocksdb5Block15NewDataIteratorEPKNS_10ComparatorEmPNS_13DataBlockIterEPNS_10StatisticsEbb*
+      .text._ZN7rocksdb5Block33InitializeDataBlockProtectionInfoEhPKNS_10ComparatorE*
+      .text._ZN7rocksdb5Cache16*
+      .text._ZN7rocksdb6DBImpl10DelayWriteEmRNS_11WriteThreadERKNS_12WriteOptionsE*
       .text._ZN7rocksdb6DBImpl10Re*
       .text._ZN7rocksdb6DBImpl10S*
+      .text._ZN7rocksdb6DBImpl12Compact*
+      .text._ZN7rocksdb6DBImpl12GetLiveFilesERSt6vectorINSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEESaIS7_EEPmb*
       .text._ZN7rocksdb6DBImpl12MultiGetImplERKNS_11ReadOptionsEmmPNS_10autovectorIPNS_10KeyContextELm32EEEPNS_12SuperVersionEmPNS_12ReadCallbackE*
       .text._ZN7rocksdb6DBImpl12N*
       .text._ZN7rocksdb6DBImpl12SetDBOptionsERKSt13unordered_mapINSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEES7_St4hashIS7_ESt8equal_toIS7_ESaISt4pairIKS7_S7_EEE*
       .text._ZN7rocksdb6DBImpl14MultiGet*
+      .text._ZN7rocksdb6DBImpl14ProcessLogFileEmmbbiPmPbS2_S1_S2_PSt13unordered_mapIiNS_11VersionEditESt4hashIiESt8equal_toIiESaISt4pairIKiS4_EEES2_RNS_18PredecessorWALInfoE*
+      .text._ZN7rocksdb6DBImpl15Get*
+      .text._ZN7rocksdb6DBImpl15ReleaseSnapshotEPKNS_8SnapshotE*
       .text._ZN7rocksdb6DBImpl15ScheduleFlushesEPNS0_12WriteContextE*
       .text._ZN7rocksdb6DBImpl16C*
+      .text._ZN7rocksdb6DBImpl16ProcessLogRecordENS_5SliceERKSt10unique_ptrINS_3log6ReaderESt14default_deleteIS4_EERKSt13unordered_mapIjmSt4hashIjESt8equal_toIjESaISt4pairIKjmEEEmRKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEbiRKSt8functionIFvvEEPNS_27DBOpenLogRecordReadReporterEPmS11_S11_PbPNS_6StatusES12_PSA_IiNS_11VersionEditESB_IiESD_IiESaISF_IKiS15_EEES12_*
       .text._ZN7rocksdb6DBImpl16WriteImplWALOnlyEPNS_11WriteThreadERKNS_12WriteOptionsEPNS_10WriteBatchES7_PNS_13WriteCallbackEPNS_17UserWriteCallbackEPmmSC_mPNS_18PreReleaseCallbackENS0_11AssignOrderENS0_14PublishLastSeqEb*
       .text._ZN7rocksdb6DBImpl17PutEntityFastPathERKNS_12WriteOptionsE*
       .text._ZN7rocksdb6DBImpl18IngestExternalFileEPNS_18ColumnFamilyHandleERKSt6vectorINSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEESaIS9_EERKNS_25IngestExternalFileOptionsE*
@@ -722,62 +1208,124 @@ SECTIONS {
       .text._ZN7rocksdb6DBImpl19DeleteFilesInRangesEPNS_18ColumnFamilyHandleEPKNS_8RangeOptEmb*
       .text._ZN7rocksdb6DBImpl19Get*
       .text._ZN7rocksdb6DBImpl19RunManualCompactionEPNS_16ColumnFamilyDataEiiRKNS_19CompactRangeOptionsEPKNS_5SliceES8_bbmRKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEPi*
+      .text._ZN7rocksdb6DBImpl19TrimMemtableHistoryEPNS0_12WriteContextE*
       .text._ZN7rocksdb6DBImpl20A*
       .text._ZN7rocksdb6DBImpl20BackgroundCompactionEPbPNS_10JobContextEPNS_9LogBufferEPNS0_19PrepickedCompactionENS_3Env8PriorityE*
       .text._ZN7rocksdb6DBImpl20C*
       .text._ZN7rocksdb6DBImpl20D*
       .text._ZN7rocksdb6DBImpl20IngestWBWIAsMemtableESt10shared_ptrINS_19WriteBatchWithIndexEERKNS_12WBWIMemTable10SeqnoRangeEmmbbb*
       .text._ZN7rocksdb6DBImpl20PrepareFileIngestionERKSt6vectorINS_21IngestExternalFileArgESaIS2_EEPSt10unique_ptrINS_19FileIngestionHandleESt14default_deleteIS8_EE*
+      .text._ZN7rocksdb6DBImpl21SetupLogFilesRecoveryERKSt6vectorImSaImEEPSt13unordered_mapIiNS_11VersionEditESt4hashIiESt8equal_toIiESaISt4pairIKiS7_EEEPiPm*
       .text._ZN7rocksdb6DBImpl22B*
+      .text._ZN7rocksdb6DBImpl22UnorderedWriteMemtableERKNS_12WriteOptionsEPNS_10WriteBatchEPNS_13WriteCallbackEmmm*
       .text._ZN7rocksdb6DBImpl22Verify*
       .text._ZN7rocksdb6DBImpl23Get*
+      .text._ZN7rocksdb6DBImpl24BackgroundCallCompactionEPNS0_19PrepickedCompactionENS_3Env8PriorityE*
+      .text._ZN7rocksdb6DBImpl24Get*
+      .text._ZN7rocksdb6DBImpl24MultiGetWithCallbackImplERKNS_11ReadOptionsEPNS_18ColumnFamilyHandleEPNS_12ReadCallbackEPNS_10autovectorIPNS_10KeyContextELm32EEE*
+      .text._ZN7rocksdb6DBImpl24S*
+      .text._ZN7rocksdb6DBImpl25In*
       .text._ZN7rocksdb6DBImpl26CommitFileIngestionHandlesESt6vectorISt10unique_ptrINS_19FileIngestionHandleESt14default_deleteIS3_EESaIS6_EE*
+      .text._ZN7rocksdb6DBImpl27Get*
+      .text._ZN7rocksdb6DBImpl27NotifyOnCompaction*
       .text._ZN7rocksdb6DBImpl27WriteLevel0TableForRecoveryEiPNS_16ColumnFamilyDataEPNS_8MemTableEPNS_11VersionEditE*
+      .text._ZN7rocksdb6DBImpl28AppendSortedPutEntityToBatchERKNS_12WriteOptionsEPNS_10WriteBatchEjRKNS_5SliceERKSt6vectorINS_10WideColumnESaISA_EEPNS0_22BlobDirectWriteContextE*
       .text._ZN7rocksdb6DBImpl28CreateColumnFamilyWithImportERKNS_19ColumnFamilyOptionsERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEERKNS_25ImportColumnFamilyOptionsERKSt6vectorIPKNS_25ExportImportFilesMetaDataESaISI_EEPPNS_18ColumnFamilyHandleE*
       .text._ZN7rocksdb6DBImpl28GetPropertiesOfTables*
       .text._ZN7rocksdb6DBImpl28In*
       .text._ZN7rocksdb6DBImpl28NotifyOnExternalFileIngestedEPNS_16ColumnFamilyDataERKNS_27ExternalSstFileIngestionJobE*
       .text._ZN7rocksdb6DBImpl28Re*
+      .text._ZN7rocksdb6DBImpl29HandleWriteBufferManagerFlushEPNS0_12WriteContextE*
       .text._ZN7rocksdb6DBImpl29MaybeResolveMemtableBlobValueERKNS_5SliceEPKNS_11BlobFetcherEPNS_13PinnableSliceEPNS_19PinnableWideColumnsEPbSB_SB_*
+      .text._ZN7rocksdb6DBImpl29ResolveDirectWriteWideColumnsERKNS_11ReadOptionsERKNS_5SliceEPKNS_7VersionEPNS_16ColumnFamilyDataEPNS_19PinnableWideColumnsE*
       .text._ZN7rocksdb6DBImpl33AtomicFlushMemTablesToOutputFilesERKNS_10autovectorINS0_10BGFlushArgELm8EEEPbPNS_10JobContextEPNS_9LogBufferENS_3Env8PriorityE*
+      .text._ZN7rocksdb6DBImpl33ReserveFileNumbersBeforeIngestionEPNS_16ColumnFamilyDataEmRSt10unique_ptrISt14_List_iteratorImESt14default_deleteIS5_EEPm*
+      .text._ZN7rocksdb6DBImpl34AppendPreprocessedPutEntityToBatchERKNS_12WriteOptionsEPNS_10WriteBatchEPNS_18ColumnFamilyHandleERKNS_5SliceERKSt6vectorINS_10WideColumnESaISC_EEPNS0_22BlobDirectWriteContextE*
+      .text._ZN7rocksdb6DBImpl34SelectColumnFamiliesForAtomicFlushEPNS_10autovectorIPNS_16ColumnFamilyDataELm8EEERKS4_NS_11FlushReasonE*
+      .text._ZN7rocksdb6DBImpl35PersistentStatsProcessFormatVersionEv*
+      .text._ZN7rocksdb6DBImpl37MaybeTransformBatchForBlobDirectWriteERKNS_12WriteOptionsEPPNS_10WriteBatchEbbS5_PNS0_22BlobDirectWriteContextE*
       .text._ZN7rocksdb6DBImpl42GetPreparedFileInfoForExternalSstIngestionERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEPSt10shared_ptrIKNS_16PreparedFileInfoEE*
+      .text._ZN7rocksdb6DBImpl7LockWALEv*
+      .text._ZN7rocksdb6DBImpl9DumpStatsEv*
       .text._ZN7rocksdb6DBImpl9GetEntityERKNS_11ReadOptionsE*
       .text._ZN7rocksdb6DBImpl9P*
+      .text._ZN7rocksdb6DBImpl9SwitchWALEPNS0_12WriteContextE*
       .text._ZN7rocksdb6DBImplC2ERKNS_9DBOptionsERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEbbb*
       .text._ZN7rocksdb6DBImplD2Ev*
       .text._ZN7rocksdb6DBIter11*
+      .text._ZN7rocksdb6DBIter19MergeValuesNewToOldEv*
       .text._ZN7rocksdb6DBIter22*
+      .text._ZN7rocksdb6DBIter24*
+      .text._ZN7rocksdb6DBIter25FindUserKeyBeforeSavedKeyEv*
       .text._ZN7rocksdb6DBIter28*
       .text._ZN7rocksdb6DBIter3*
+      .text._ZN7rocksdb6DBIter4NextEv*
+      .text._ZN7rocksdb6DBIter4PrevEv*
       .text._ZN7rocksdb6DBIterC2EPNS_3EnvERKNS_11ReadOptionsERKNS_16ImmutableOptionsERKNS_16MutableCFOptionsEPKNS_10ComparatorEPNS_20InternalIteratorBaseINS_5SliceEEEPKNS_7VersionEmbPNS_12ReadCallbackEPNS_6DBImplEPNS_16ColumnFamilyDataEbPNS_16ReadOnlyMemTableE*
+      .text._ZN7rocksdb6DBIterD2Ev*
+      .text._ZN7rocksdb6Status17CopyAppendMessageERKS0_RKNS_5SliceES5_*
       .text._ZN7rocksdb6Tracer*
+      .text._ZN7rocksdb7IterKey14SetInternalKeyERKNS_*
+      .text._ZN7rocksdb7M*
       .text._ZN7rocksdb7ReadSet*
       .text._ZN7rocksdb7Version12MultiGetBlobERKNS_11ReadOptionsERNS_15MultiGetContext5RangeERSt13unordered_mapImSt6vectorINS0_15BlobReadContextESaIS9_EESt4hashImESt8equal_toImESaISt4pairIKmSB_EEE*
       .text._ZN7rocksdb7Version15*
       .text._ZN7rocksdb7Version20AddIteratorsForLevelERKNS_11ReadOptionsERKNS_11FileOptionsEPNS_20MergeIteratorBuilderEibmPKNS_13MultiScanArgsE*
       .text._ZN7rocksdb7Version23GetColumnFamilyMetaDataERKNS_30GetColumnFamilyMetaDataOptionsEPNS_20ColumnFamilyMetaDataE*
       .text._ZN7rocksdb7Version24OverlapWithLevelIteratorERKNS_11ReadOptionsERKNS_11FileOptionsERKNS_5SliceES9_iPb*
+      .text._ZN7rocksdb7Version28Get*
       .text._ZN7rocksdb7Version8MultiGetERKNS_11ReadOptionsEPNS_15MultiGetContext5RangeEPNS_12ReadCallbackE*
       .text._ZN7rocksdb8CopyFileEPNS_10FileSystemERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEENS_11TemperatureE*
       .text._ZN7rocksdb8FlushJob15MemPurgeDeciderEd*
       .text._ZN7rocksdb8FlushJob8MemPurgeEv*
       .text._ZN7rocksdb8MemTable14UpdateCallbackEmRKNS_5SliceES3_PKNS_18ProtectionInfoKVOSImEE*
+      .text._ZN7rocksdb8MemTable19VerifyEntryChecksumEPKcjb*
+      .text._ZN7rocksdb8MemTable33NewRangeTombstoneIteratorInternalERKNS_11ReadOptionsEmb*
+      .text._ZN7rocksdb8MemTable6UpdateEmNS_9ValueTypeERKNS_5SliceES4_PKNS_18ProtectionInfoKVOSImEE*
       .text._ZN7rocksdb8MemTable8MultiGetERKNS_11ReadOptionsEPNS_15MultiGetContext5RangeEPNS_12ReadCallbackEbPKNS_11BlobFetcherE*
       .text._ZN7rocksdb8MemTableC2ERKNS_21InternalKeyComparatorERKNS_16ImmutableOptionsERKNS_16MutableCFOptionsEPNS_18WriteBufferManagerEmj*
+      .text._ZN7rocksdb8MemTableD2Ev*
+      .text._ZN7rocksdb8S*
       .text._ZN7rocksdb8WorkItem*
+      .text._ZN7rocksdb9BlockIterINS_10IndexValueEE12ParseNextKeyINS_11DecodeEntryELb0EEEbPb*
+      .text._ZN7rocksdb9BlockIterINS_10IndexValueEE13GetRestartKeyINS_*
+      .text._ZN7rocksdb9BlockIterINS_10IndexValueEE28PerKVChecksumCorruptionErrorEv*
       .text._ZN7rocksdb9BlockIterINS_10IndexValueEE34InterpolationSeekRestartPointIndexINS_*
+      .text._ZN7rocksdb9BlockIterINS_5SliceEE12ParseNextKeyINS_11DecodeEntryELb0EEEbPb*
+      .text._ZN7rocksdb9BlockIterINS_5SliceEE28PerKVChecksumCorruptionErrorEv*
       .text._ZN7rocksdb9DBOptionsC2E*
+      .text._ZN7rocksdb9DBWithTTL4OpenERKNS_*
       .text._ZN7rocksdb9MultiScanC*
+      .text._ZN7rocksdb9lru_cache8LRUCacheD*
+      .text._ZN7rocksdbL23*
+      .text._ZN7rocksdbL27CreateAndPinBlockFromBufferERKSt10shared_ptrINS_5IOJobEERKNS_11BlockHandleEmRKNS_5SliceERKNS_18SharedCleanablePtrEbRNS_13CachableEntryINS_5BlockEEE*
       .text._ZN80_$LT$F$u20$as$u20$axum..handler..Handler$LT$$LP$M$C$T1$C$T2$C$T3$RP$$C$S$GT$$GT$4call28_$u7b$$u7b$closure$u7d$$u7d$17h*
+      .text._ZN80_$LT$alloc..string..String$u20$as$u20$tungstenite..client..IntoClientRequest$GT$19into_client_request17h*
+      .text._ZN80_$LT$ring..*
       .text._ZN80_$LT$s*
       .text._ZN80_$LT$toml_datetime..datetime..Datetime$u20$as$u20$core..str..traits..FromStr$GT$8from_str17h*
+      .text._ZN80_$LT$verge_m*
+      .text._ZN81_$LT$toml..ser..value..ValueSerializer$u20$as$u20$serde_core..ser..Serializer$GT$1*
+      .text._ZN82_$LT$der..reader..nested..NestedReader$LT$R$GT$$u20$as$u20$der..reader..Reader$GT$*
+      .text._ZN82_$LT$verge_broker_*
+      .text._ZN82_$LT$verge_client..tls..Verifier$u20$as$u20$rustls..verify..ServerCertVerifier$GT$*
       .text._ZN82_$LT$verge_m*
+      .text._ZN84_$LT$http_body_util..util..BufList$LT$T$GT$$u20$as$u20$bytes..buf..buf_impl..Buf$GT$*
       .text._ZN84_$LT$verge..cli..c*
+      .text._ZN84_$LT$verge..listener..quic..runtime..InSlices$u20$as$u20$quinn..runtime..Runtime$GT$*
       .text._ZN84_$LT$verge_client..web..Web$LT$S$GT$$u20$as$u20$tokio..io..async_read..AsyncRead$GT$9poll_read17h*
       .text._ZN85_$LT$F$u20$as$u20$axum..handler..Handler$LT$$LP$M$C$T1$C$T2$C$T3$C$T4$RP$$C$S$GT$$GT$4call28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN85_$LT$der..encode_ref..EncodeValueRef$LT$T$GT$$u20$as$u20$der..encode..EncodeValue$GT$*
       .text._ZN85_$LT$hyper..proto..h1..*
+      .text._ZN85_$LT$toml..ser..value..map..SerializeMap$u20$as$u20$serde_core..ser..SerializeMap$GT$*
+      .text._ZN85_$LT$verge..listener..*
+      .text._ZN86_$LT$c*
+      .text._ZN86_$LT$tracing_*
       .text._ZN86_$LT$verge_client..web..Web$LT$S$GT$$u20$as$u20$tokio..io..async_write..AsyncWrite$GT$1*
+      .text._ZN86_$LT$verge_mqtt_proto..*
+      .text._ZN87_$LT$I$u20$as$u20$core..iter..traits..iterator..Iterator..advance_by..SpecAdvanceBy$GT$15spec_advance_by17h*
+      .text._ZN87_$LT$serde..private..de..content..*
+      .text._ZN87_$LT$verge..listener..*
       .text._ZN87_$LT$verge_mesh*
       .text._ZN88_$LT$rustls..msgs..handshake..ServerExtensions$u20$as$u20$rustls..msgs..codec..Codec$GT$6encode17h*
       .text._ZN88_$LT$verge..admin..Body$LT$T$GT$$u20$as$u20$axum_core..extract..FromRequest$LT$S$GT$$GT$12from_request28_$u7b$$u7b$closure$u7d$$u7d$17h*
@@ -788,13 +1336,18 @@ SECTIONS {
       .text._ZN89_$LT$rustls..msgs..handshake..*
       .text._ZN89_$LT$serde_core..de..impls..OptionVisitor$LT$T$GT$$u20$as$u20$serde_core..de..Visitor$GT$10visit_some17h*
       .text._ZN89_$LT$serde_path_to_error..de..*
+      .text._ZN89_$LT$verge..listener..*
+      .text._ZN89_$LT$verge_mesh..prover..RelayProver$u20$as$u20$verge_mesh_proto..relay_proof..Prover$GT$*
       .text._ZN89_$LT$verge_tools..command..ServerArgs$u20$as$u20$clap_builder..derive..FromArgMatches$GT$20from_arg_matches_mut17h*
+      .text._ZN8anstream*
       .text._ZN8b*
       .text._ZN8ciborium2de21Deserializer$LT$R$GT$7*
+      .text._ZN8csv_core6reader*
       .text._ZN8http*
       .text._ZN8lz4_flex5block8compress*
       .text._ZN8simdutf814implementation*
       .text._ZN8smallvec17SmallVec$LT$A$GT$21reserve_one_unchecked17h*
+      .text._ZN8smallvec17SmallVec$LT$A$GT$6*
       .text._ZN8smallvec17SmallVec$LT$A$GT$8try_grow17h*
       .text._ZN90_$LT$F$u20$as$u20$axum..handler..Handler$LT$$LP$M$C$T1$C$T2$C$T3$C$T4$C$T5$RP$$C$S$GT$$GT$4call28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN90_$LT$crdts..orswot..Orswot$LT$M$C$A$GT$$u20$as$u20$crdts..traits..ResetRemove$LT$A$GT$$GT$12reset_remove17h*
@@ -802,38 +1355,81 @@ SECTIONS {
       .text._ZN90_$LT$verge*
       .text._ZN90_$LT$wasmi*
       .text._ZN91_$LT$a*
+      .text._ZN91_$LT$core..slice..iter..Iter$LT$T$GT$$u20$as$u20$core..iter..traits..iterator..Iterator$GT$4f*
+      .text._ZN91_$LT$p*
+      .text._ZN91_$LT$rustls..msgs..handshake..*
       .text._ZN91_$LT$toml..de..deserializer..table..TableMapAccess$u20$as$u20$serde_core..de..MapAccess$GT$1*
       .text._ZN91_$LT$tracing..instrument..Instrumented$LT$T$GT$$u20$as$u20$core..future..future..Future$GT$4poll17h*
+      .text._ZN91_$LT$verge_*
       .text._ZN92_$LT$quinn_proto..*
       .text._ZN92_$LT$webpki..der..DerIterator$LT$T$GT$$u20$as$u20$core..iter..traits..iterator..Iterator$GT$4next17h*
       .text._ZN93_$LT$h*
+      .text._ZN93_$LT$quinn_proto..congestion..cubic..Cubic$u20$as$u20$quinn_proto..congestion..Controller$GT$*
+      .text._ZN93_$LT$wasm*
       .text._ZN94_$LT$alloc..collections..btree..map..BTreeMap$LT$K$C$V$C$A$GT$$u20$as$u20$core..*
       .text._ZN94_$LT$axum..json..Json$LT$T$GT$$u20$as$u20$axum_core..response..into_response..IntoResponse$GT$13into_response1*
+      .text._ZN94_$LT$verge_mqtt_proto..packet..publish..Publish$u20$as$u20$verge_mqtt_proto..codec..Encode$GT$*
+      .text._ZN94_$LT$wasm*
       .text._ZN95_$LT$F$u20$as$u20$axum..handler..Handler$LT$$LP$M$C$T1$C$T2$C$T3$C$T4$C$T5$C$T6$RP$$C$S$GT$$GT$4call28_$u7b$$u7b$closure$u7d$$u7d$17h*
       .text._ZN95_$LT$serde_path_to_error..de..Deserializer$LT$D$GT$$u20$as$u20$serde_core..de..Deserializer$GT$1*
       .text._ZN95_$LT$verge_storage..record..*
       .text._ZN96_$LT$$RF$mut$u20$ciborium..de..Deserializer$LT$R$GT$$u20$as$u20$serde_core..de..Deserializer$GT$*
+      .text._ZN96_$LT$quinn..runtime..UdpPollHelper$LT$MakeFut$C$Fut$GT$$u20$as$u20$quinn..runtime..UdpPoller$GT$13poll_writable17h*
       .text._ZN96_$LT$r*
+      .text._ZN96_$LT$tokio_rustls..*
+      .text._ZN96_$LT$verge_rules..value..Value$u20$as$u20$core..iter..traits..collect..FromIterator$LT$T$GT$$GT$9from_iter17h*
+      .text._ZN97_$LT$r*
       .text._ZN97_$LT$s*
       .text._ZN97_$LT$toml..de..deserializer..*
       .text._ZN97_$LT$verge_storage..record..retained..RetainedRecord$u20$as$u20$verge_storage..record..Record$GT$6*
       .text._ZN98_$LT$$RF$mut$u20$serde_json..de..Deserializer$LT$R$GT$$u20$as$u20$serde_core..de..Deserializer$GT$1*
+      .text._ZN98_$LT$core..*
+      .text._ZN98_$LT$std..collections..hash..map..HashMap$LT$K$C$V$C$S$C$A$GT$$u20$as$u20$core..cmp..PartialEq$GT$2eq17h*
+      .text._ZN98_$LT$wasm*
       .text._ZN99_$LT$quinn_proto..crypto..rustls..QuicServerConfig$u20$as$u20$quinn_proto..crypto..ServerConfig$GT$*
+      .text._ZN99_$LT$rustls..*
       .text._ZN99_$LT$tower..util..map_future..MapFuture$LT$S$C$F$GT$$u20$as$u20$tower_service..Service$LT$R$GT$$GT$*
       .text._ZN99_$LT$verge*
+      .text._ZN9axum_core*
       .text._ZN9c*
+      .text._ZN9hashbrown3raw13RawTableInner15rehash_in_place17h*
+      .text._ZN9hashbrown3raw21RawTable$LT$T$C$A$GT$14insert_no_grow17h*
       .text._ZN9rmp_serde6decode*
       .text._ZN9rpassword*
       .text._ZN9verge_v2x*
+      .text._ZN9zstd_safe*
       .text._ZNK7rocksdb10Compa*
       .text._ZNK7rocksdb10trie_index*
       .text._ZNK7rocksdb11VersionEdit11DebugStringB5cxx11Eb*
       .text._ZNK7rocksdb11clock_cache*
+      .text._ZNK7rocksdb12CompositeEnv*
+      .text._ZNK7rocksdb12ShardedCacheINS_11clock_cache15ClockCacheShardINS1_*
+      .text._ZNK7rocksdb12_GLOBAL__N_123BuiltinZ*
       .text._ZNK7rocksdb12_GLOBAL__N_123Co*
       .text._ZNK7rocksdb13CompactionJob*
+      .text._ZNK7rocksdb13InternalStats19CacheEntryRoleStats*
+      .text._ZNK7rocksdb13MergeOperator*
       .text._ZNK7rocksdb14BlobFileReader*
+      .text._ZNK7rocksdb14InlineSkipListIRKNS_11MemTableRep13KeyComparatorEE28FindGreaterOrEqualWithFingerEPKcPPNS5_4NodeEPNS5_6SpliceEbbRKSt8functionIFNS_6StatusES7_bEE*
+      .text._ZNK7rocksdb15BlobFile*
+      .text._ZNK7rocksdb15BlockBasedTable13RetrieveBlockINS_11Block_kDataEEENSt9enable_ifIXooeqsrT_15kCacheEntryRoleLNS_14CacheEntryRoleE13ELb1EENS_6StatusEE4typeEPNS_18FilePrefetchBufferERKNS_11ReadOptionsERKNS_11BlockHandleENS_10UnownedPtrINS_12DecompressorEEEPNS_13CachableEntryIS4_EEPNS_10GetContextEPNS_23BlockCacheLookupContextEbbbb*
+      .text._ZNK7rocksdb15BlockBasedTable13RetrieveBlockINS_23Block_kUserDefinedIndexEEENSt9enable_ifIXooeqsrT_15kCacheEntryRoleLNS_14CacheEntryRoleE13ELb1EENS_6StatusEE4typeEPNS_18FilePrefetchBufferERKNS_11ReadOptionsERKNS_11BlockHandleENS_10UnownedPtrINS_12DecompressorEEEPNS_13CachableEntryIS4_EEPNS_10GetContextEPNS_23BlockCacheLookupContextEbbbb*
+      .text._ZNK7rocksdb15BlockBasedTable17FinishTraceRecordERKNS_23BlockCacheLookupContextERKNS_5SliceES6_bm*
+      .text._ZNK7rocksdb15BlockBasedTable19PutDataBlockToCacheINS_11Block_kDataEEENSt9enable_ifIXooeqsrT_15kCacheEntryRoleLNS_14CacheEntryRoleE13ELb1EENS_6StatusEE4typeERKNS_5SliceENS_23FullTypedCacheInterfaceIS4_NS_18BlockCreateContextEXsrS4_15kCacheEntryRoleEPNS_5CacheEEEPNS_13CachableEntryIS4_EEONS_13BlockContentsESL_NS_15CompressionTypeENS_10UnownedPtrINS_12DecompressorEEEPNS_15MemoryAllocatorEPNS_10GetContextE*
+      .text._ZNK7rocksdb15BlockBasedTable19PutDataBlockToCacheINS_16DecompressorDictEEENSt9enable_ifIXooeqsrT_15kCacheEntryRoleLNS_14CacheEntryRoleE13ELb1EENS_6StatusEE4typeERKNS_5SliceENS_23FullTypedCacheInterfaceIS4_NS_18BlockCreateContextEXsrS4_15kCacheEntryRoleEPNS_5CacheEEEPNS_13CachableEntryIS4_EEONS_13BlockContentsESL_NS_15CompressionTypeENS_10UnownedPtrINS_12DecompressorEEEPNS_15MemoryAllocatorEPNS_10GetContextE*
+      .text._ZNK7rocksdb15BlockBasedTable19PutDataBlockToCacheINS_20Block_kRangeDeletionEEENSt9enable_ifIXooeqsrT_15kCacheEntryRoleLNS_14CacheEntryRoleE13ELb1EENS_6StatusEE4typeERKNS_5SliceENS_23FullTypedCacheInterfaceIS4_NS_18BlockCreateContextEXsrS4_15kCacheEntryRoleEPNS_5CacheEEEPNS_13CachableEntryIS4_EEONS_13BlockContentsESL_NS_15CompressionTypeENS_10UnownedPtrINS_12DecompressorEEEPNS_15MemoryAllocatorEPNS_10GetContextE*
+      .text._ZNK7rocksdb15BlockBasedTable19PutDataBlockToCacheINS_23Block_kUserDefinedIndexEEENSt9enable_ifIXooeqsrT_15kCacheEntryRoleLNS_14CacheEntryRoleE13ELb1EENS_6StatusEE4typeERKNS_5SliceENS_23FullTypedCacheInterfaceIS4_NS_18BlockCreateContextEXsrS4_15kCacheEntryRoleEPNS_5CacheEEEPNS_13CachableEntryIS4_EEONS_13BlockContentsESL_NS_15CompressionTypeENS_10UnownedPtrINS_12DecompressorEEEPNS_15MemoryAllocatorEPNS_10GetContextE*
       .text._ZNK7rocksdb15BlockBasedTable20NewDataBlockIteratorINS_1*
+      .text._ZNK7rocksdb15BlockBasedTable21DumpBlockChecksumInfoERKNS_11BlockHandleERKNS_11ReadOptionsEPKcRSo*
+      .text._ZNK7rocksdb15BlockBasedTable21FullFilterKeyMayMatchEPNS_17FilterBlockReaderERKNS_5SliceEPKNS_14SliceTransformEPNS_10GetContextEPNS_23BlockCacheLookupContextERKNS_11ReadOptionsE*
+      .text._ZNK7rocksdb15BlockBasedTable21GetDataBlockFromCacheINS_11Block_kDataEEENSt9enable_ifIXooeqsrT_15kCacheEntryRoleLNS_14CacheEntryRoleE13ELb1EENS_6StatusEE4typeERKNS_5SliceENS_23FullTypedCacheInterfaceIS4_NS_18BlockCreateContextEXsrS4_15kCacheEntryRoleEPNS_5CacheEEEPNS_13CachableEntryIS4_EEPNS_10GetContextENS_10UnownedPtrINS_12DecompressorEEE*
+      .text._ZNK7rocksdb15BlockBasedTable21GetDataBlockFromCacheINS_16DecompressorDictEEENSt9enable_ifIXooeqsrT_15kCacheEntryRoleLNS_14CacheEntryRoleE13ELb1EENS_6StatusEE4typeERKNS_5SliceENS_23FullTypedCacheInterfaceIS4_NS_18BlockCreateContextEXsrS4_15kCacheEntryRoleEPNS_5CacheEEEPNS_13CachableEntryIS4_EEPNS_10GetContextENS_10UnownedPtrINS_12DecompressorEEE*
+      .text._ZNK7rocksdb15BlockBasedTable21GetDataBlockFromCacheINS_20Block_kRangeDeletionEEENSt9enable_ifIXooeqsrT_15kCacheEntryRoleLNS_14CacheEntryRoleE13ELb1EENS_6StatusEE4typeERKNS_5SliceENS_23FullTypedCacheInterfaceIS4_NS_18BlockCreateContextEXsrS4_15kCacheEntryRoleEPNS_5CacheEEEPNS_13CachableEntryIS4_EEPNS_10GetContextENS_10UnownedPtrINS_12DecompressorEEE*
+      .text._ZNK7rocksdb15BlockBasedTable21GetDataBlockFromCacheINS_23Block_kUserDefinedIndexEEENSt9enable_ifIXooeqsrT_15kCacheEntryRoleLNS_14CacheEntryRoleE13ELb1EENS_6StatusEE4typeERKNS_5SliceENS_23FullTypedCacheInterfaceIS4_NS_18BlockCreateContextEXsrS4_15kCacheEntryRoleEPNS_5CacheEEEPNS_13CachableEntryIS4_EEPNS_10GetContextENS_10UnownedPtrINS_12DecompressorEEE*
+      .text._ZNK7rocksdb15BlockBasedTable21UpdateCacheHitMetricsENS_9BlockTypeEPNS_10GetContextEm*
+      .text._ZNK7rocksdb15BlockBasedTable22FullFilterKeysMayMatchEPNS_17FilterBlockReaderEPNS_15MultiGetContext5RangeEPKNS_14SliceTransformEPNS_23BlockCacheLookupContextERKNS_11ReadOptionsE*
       .text._ZNK7rocksdb15BlockBasedTable22RetrieveMultipleBlocksERKNS_11ReadOptionsEPKNS_15MultiGetContext5RangeEPKNS_10autovectorINS_11BlockHandleELm32EEEPNS_6StatusEPNS_13CachableEntryINS_11Block_kDataEEEPcNS_10UnownedPtrINS_12DecompressorEEEb*
+      .text._ZNK7rocksdb15BlockBasedTable24CreateAndPinBlockInCacheINS_11Block_kDataEEENS_6StatusERKNS_11ReadOptionsERKNS_11BlockHandleENS_10UnownedPtrINS_12DecompressorEEEPNS_13BlockContentsEPNS_13CachableEntryIT_EE*
       .text._ZNK7rocksdb15BlockBasedTable25*
       .text._ZNK7rocksdb15BlockBasedTable28MaybeReadBlockAndLoadToCacheINS_11Block_kDataEEENSt9enable_ifIXooeqsrT_15kCacheEntryRoleLNS_14CacheEntryRoleE13ELb1EENS_6StatusEE4typeEPNS_18FilePrefetchBufferERKNS_11ReadOptionsERKNS_11BlockHandleENS_10UnownedPtrINS_12DecompressorEEEbPNS_13CachableEntryIS4_EEPNS_10GetContextEPNS_23BlockCacheLookupContextEPNS_13BlockContentsEbb*
       .text._ZNK7rocksdb15BlockBasedTable28MaybeReadBlockAndLoadToCacheINS_16DecompressorDictEEENSt9enable_ifIXooeqsrT_15kCacheEntryRoleLNS_14CacheEntryRoleE13ELb1EENS_6StatusEE4typeEPNS_18FilePrefetchBufferERKNS_11ReadOptionsERKNS_11BlockHandleENS_10UnownedPtrINS_12DecompressorEEEbPNS_13CachableEntryIS4_EEPNS_10GetContextEPNS_23BlockCacheLookupContextEPNS_13BlockContentsEbb*
@@ -842,59 +1438,158 @@ SECTIONS {
       .text._ZNK7rocksdb15T*
       .text._ZNK7rocksdb16Compaction*
       .text._ZNK7rocksdb16MutableCFOptions4DumpEPNS_6LoggerE*
+      .text._ZNK7rocksdb16PlainTableReader*
+      .text._ZNK7rocksdb16TtlMergeOperator*
+      .text._ZNK7rocksdb18C*
+      .text._ZNK7rocksdb18R*
+      .text._ZNK7rocksdb18SubcompactionState*
       .text._ZNK7rocksdb18VersionStorageInfo20*
       .text._ZNK7rocksdb18VersionStorageInfo3*
+      .text._ZNK7rocksdb20F*
+      .text._ZNK7rocksdb21BloomLikeFilterPolicy1*
+      .text._ZNK7rocksdb21BloomLikeFilterPolicy38GetStandard128RibbonBuilderWithContextERKNS_21FilterBuildingContextE*
       .text._ZNK7rocksdb21F*
+      .text._ZNK7rocksdb21S*
       .text._ZNK7rocksdb22RandomAccessFileReader9MultiReadERKNS_9IOOptionsEPNS_13FSReadRequestEmPNS_30AlignedBufferAllocationContextEPNS_14IODebugContextE*
       .text._ZNK7rocksdb24*
+      .text._ZNK7rocksdb26*
       .text._ZNK7rocksdb28*
       .text._ZNK7rocksdb29EmbeddedBlobResolvingIteratorILb*
+      .text._ZNK7rocksdb33*
       .text._ZNK7rocksdb6DBImpl18*
+      .text._ZNK7rocksdb6DBImpl22*
+      .text._ZNK7rocksdb6DBImpl26FailIfReadCollapsedHistoryEPKNS_16ColumnFamilyDataEPKNS_12SuperVersionERKNS_5SliceE.isra.0*
+      .text._ZNK7rocksdb6DBIter19ValidateScanOptionsERKNS_13MultiScanArgsE*
       .text._ZNK7rocksdb6Footer8ToStringB5cxx11Ev*
       .text._ZNK7rocksdb7Version11DebugStringB5cxx11Ebb*
       .text._ZNK7rocksdb7Version2*
+      .text._ZNK7rocksdb8S*
+      .text._ZNSt10_HashtableINSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEESt4pairIKS5_N7rocksdb14OptionTypeInfoEESaISA_ENSt8__detail10_Select1stESt8equal_toIS5_ESt4hashIS5_ENSC_18_Mod_range_hashingENSC_20_Default_ranged_hashENSC_20_Prime_rehash_policyENSC_17_Hashtable_traitsILb1ELb0ELb1EEEEC2*
+      .text._ZNSt10_HashtableINSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEESt4pairIKS5_S5_ESaIS8_ENSt8__detail10_Select1stESt8equal_toIS5_ESt4hashIS5_ENSA_18_Mod_range_hashingENSA_20_Default_ranged_hashENSA_20_Prime_rehash_policyENSA_17_Hashtable_traitsILb1ELb0ELb1EEEEC2*
+      .text._ZNSt10_HashtableINSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEESt4pairIKS5_St10shared_ptrIKN7rocksdb15TablePropertiesEEESaISD_ENSt8__detail10_Select1stESt8equal_toIS5_ESt4hashIS5_ENSF_18_Mod_range_hashingENSF_20_Default_ranged_hashENSF_20_Prime_rehash_policyENSF_17_Hashtable_traitsILb1ELb0ELb1EEEE*
       .text._ZNSt10_HashtableIPK*
+      .text._ZNSt10_HashtableImSt4pairIKmN7rocksdb13MultiScanArgsEESaIS4_ENSt8__detail10_Select1stESt8equal_toImESt4hashImENS6_18_Mod_range_hashingENS6_20_Default_ranged_hashENS6_20_Prime_rehash_policyENS6_17_Hashtable_traitsILb0ELb0ELb1EEEE*
       .text._ZNSt15__new_allocatorI*
+      .text._ZNSt17_Function_handlerIFN7rocksdb6StatusERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEES9_*
       .text._ZNSt17_Function_handlerIFvPKN7rocksdb11clock_cache15ClockCacheShardINS1_*
+      .text._ZNSt3mapINSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEES*
+      .text._ZNSt4pairIKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEN7rocksdb14OptionTypeInfoEEC2*
+      .text._ZNSt5dequeIN7rocksdb11VersionEditESaIS1_EE*
+      .text._ZNSt5dequeIN7rocksdb23BlockBasedTableIterator15BlockHandleInfoESaIS2_EE1*
+      .text._ZNSt5dequeIPN7rocksdb10BufferInfoESaIS2_EEaSERKS4_.isra.0*
+      .text._ZNSt5dequeIPN7rocksdb6DBImpl21ManualCompactionStateESaIS3_EE*
+      .text._ZNSt6vectorIN7rocksdb10KeyContextESaIS1_EE*
+      .text._ZNSt6vectorIN7rocksdb10WriteBatchESaIS1_EE*
+      .text._ZNSt6vectorIN7rocksdb10autovectorIPNS0_11VersionEditELm8EEESaIS4_EE*
+      .text._ZNSt6vectorIN7rocksdb10trie_index1*
       .text._ZNSt6vectorIN7rocksdb11*
+      .text._ZNSt6vectorIN7rocksdb12BlobMetaDataESaIS1_EE17_M_realloc_insertIJmNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEERKSA_mmmmmSC_SC_EEEvN9__gnu_cxx17__normal_iteratorIPS1_S3_EEDpOT_*
       .text._ZNSt6vectorIN7rocksdb13F*
+      .text._ZNSt6vectorIN7rocksdb13PinnableSliceESaIS1_EE*
+      .text._ZNSt6vectorIN7rocksdb15M*
       .text._ZNSt6vectorIN7rocksdb15SstFileMetaDataESaIS1_EE17_M_realloc_insertIJNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEERKmR*
       .text._ZNSt6vectorIN7rocksdb16BlobFileAdditionESaIS1_EE17_M_realloc_insertIJ*
+      .text._ZNSt6vectorIN7rocksdb16IngestedFileInfoESaIS1_EE*
       .text._ZNSt6vectorIN7rocksdb16LiveFileMetaDataESaIS1_EE*
+      .text._ZNSt6vectorIN7rocksdb16MutableCFOptionsESaIS1_EE*
+      .text._ZNSt6vectorIN7rocksdb16ObsoleteFileInfoESaIS1_EE17_M_realloc_insertIJS1_EEEvN9__gnu_cxx17__normal_iteratorIPS1_S3_EEDpOT_*
+      .text._ZNSt6vectorIN7rocksdb17CompactionOutputs6OutputESaIS2_EE*
+      .text._ZNSt6vectorIN7rocksdb18S*
+      .text._ZNSt6vectorIN7rocksdb19SuperVersionContextESaIS1_EE17_M_realloc_insertIJbEEEvN9__gnu_cxx17__normal_iteratorIPS1_S3_EEDpOT_*
+      .text._ZNSt6vectorIN7rocksdb20CompactionInputFilesESaIS1_EE*
+      .text._ZNSt6vectorIN7rocksdb21*
+      .text._ZNSt6vectorIN7rocksdb23BlockCacheLookupContextESaIS1_EE17_M_realloc_insertIJRKS1_EEEvN9__gnu_cxx17__normal_iteratorIPS1_S3_EEDpOT_*
+      .text._ZNSt6vectorIN7rocksdb27*
+      .text._ZNSt6vectorIN7rocksdb6DBImpl*
+      .text._ZNSt6vectorIN7rocksdb7*
+      .text._ZNSt6vectorIPK*
       .text._ZNSt6vectorIS_IN7rocksdb16IngestedFileInfoESaIS1_EESaIS3_EE*
+      .text._ZNSt6vectorISt4pairINSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEES6_ESaIS7_EE*
       .text._ZNSt6vectorISt4pairIiN7rocksdb12FileMetaDataEESaIS3_EE17_M_realloc_insertIJRiS2_EEEvN9__gnu_cxx17__normal_iteratorIPS3_S5_EEDpOT_*
       .text._ZNSt6vectorISt4pairIm*
+      .text._ZNSt6vectorISt5tupleIJ*
+      .text._ZNSt6vectorIbSaIbEE*
+      .text._ZNSt6vectorIjSaIjEE*
+      .text._ZNSt8_Rb_treeINSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEESt4pairIKS5_PN7rocksdb7MemFileEESt10_Select1stISB_ESt4lessIS5_ESaISB_EE*
+      .text._ZNSt8_Rb_treeISt4pairIimES0_IKS1_*
       .text._ZNSt8_Rb_treeIjSt4pairIKj*
+      .text._ZNSt8_Rb_treeImSt4pairIKmN7rocksdb6DBImpl20RecoveredTransaction9BatchInfoEESt10_Select1stIS6_ESt4lessImESaIS6_EE*
+      .text._ZNSt8_Rb_treeImSt4pairIKmSt10unique_ptrIN7rocksdb*
+      .text._ZNSt8_Rb_treeImSt4pairIKmSt3mapINSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEEmSt4lessIS8_ESaIS0_IKS8_mEEEESt10_Select1stISF_ES9_ImESaISF_EE*
+      .text._ZNSt8__detail9_Map_baseImSt4pairIKmSt*
+      .text._ZSt10__*
       .text._ZSt11make_*
       .text._ZSt13*
+      .text._ZSt14__relocate_a_1IPN7rocksdb16*
       .text._ZSt16__insertion_sortIN7rocksdb10autovectorI*
+      .text._ZSt16__insertion_sortIN9__gnu_cxx17__normal_iteratorIPNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEESt6vectorIS7_SaIS7_EEEENS0_5__ops15_Iter_comp_iterIZN7rocksdb12_GLOBAL__N_114ManifestPickerC4ERKS7_RKSB_EUlSJ_SJ_E_EEEvT_SO_T0_*
       .text._ZSt16__introsort_loopIN7rocksdb10autovectorI*
+      .text._ZSt16__introsort_loopIN9__gnu_cxx17__normal_iteratorIPN7rocksdb10WideColumnESt6vectorIS3_SaIS3_EEEElNS0_5__ops15_Iter_comp_iterIZNS2_17WideColumnsHelper11SortColumnsERS7_EUlRKS3_SE_E_EEEvT_SH_T0_T1_*
       .text._ZSt16__introsort_loopIN9__gnu_cxx17__normal_iteratorIPN7rocksdb12_GLOBAL__N_15FsizeESt6vectorIS4_SaIS4_EEEElNS0_5__ops15_Iter_comp_iterIZNS*
+      .text._ZSt16__introsort_loopIN9__gnu_cxx17__normal_iteratorIPNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEESt6vectorIS7_SaIS7_EEEElNS0_5__ops15_Iter_comp_iterIZN7rocksdb12_GLOBAL__N_114ManifestPickerC4ERKS7_RKSB_EUlSJ_SJ_E_EEEvT_SO_T0_T1_*
+      .text._ZSt16__introsort_loopIN9__gnu_cxx17__normal_iteratorIPPN7rocksdb12FileMetaDataESt6vectorIS4_SaIS4_EEEElNS0_5__ops15_Iter_comp_iterIZNS2_*
+      .text._ZSt16__introsort_loopIN9__gnu_cxx17__normal_iteratorIPSt*
+      .text._ZSt16__introsort_loopIN9__gnu_cxx17__normal_iteratorIPdSt6vectorIdSaIdEEEElNS0_5__ops15_Iter_less_iterEEvT_S9_T0_T1_.isra.0*
+      .text._ZSt16__introsort_loopIN9__gnu_cxx17__normal_iteratorIPmSt6vectorImSaImEEEElNS0_5__ops15_Iter_*
+      .text._ZSt16__introsort_loopISt15_Deque_iteratorIN7rocksdb18SeqnoToTimeMapping13SeqnoTimePairERS3_PS3_ElN9__gnu_cxx5__ops15_Iter_less_iterEEvT_SA_T0_T1_.isra.0*
+      .text._ZSt22__*
+      .text._ZSt23__copy_move_backward_a1ILb1EP*
+      .text._ZSt25__unguarded_linear_insertIN7rocksdb10autovectorI*
+      .text._ZSt27__*
       .text._ZSt4moveISt15_Deque_iteratorI*
+      .text._ZThn32_N7rocksdb12_GLOBAL__N_12*
+      .text._ZZN7rocksdb10*
+      .text._ZZN7rocksdb12*
       .text._ZZN7rocksdb13*
+      .text._ZZN7rocksdb14OptionTypeInfo9StringMapEiNS_22OptionVerificationTypeENS_15OptionTypeFlagsEccENKUlRKNS_13ConfigOptionsERKNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEESD_PvE_clES5_SD_SD_SE_.isra.0*
       .text._ZZN7rocksdb14VersionBuilder3Rep*
+      .text._ZZN7rocksdb18*
       .text._ZZN7rocksdb2*
       .text._ZZNK7rocksdb14VersionBuilder3Rep23CheckConsistencyDetailsEPKNS_18VersionStorageInfoEENKUlPKNS_12FileMetaDataES7_E*
+      .text._rjem_je_arena_re*
       .text._rjem_je_background_threads_*
       .text._rjem_je_batch_alloc*
+      .text._rjem_je_decay_n*
+      .text._rjem_je_edata_avail_remove_first*
       .text._rjem_je_fxp_p*
+      .text._rjem_je_hpa_shard_*
       .text._rjem_je_hpdata_*
+      .text._rjem_je_inspect_extent_util_stats_*
+      .text._rjem_je_jemalloc_p*
       .text._rjem_je_psset_*
       .text._rjem_je_sec_*
+      .text._rjem_je_stats_p*
+      .text._vpaes_*
       .text.aes_nohw_*
+      .text.approximate_stats_active_ctl*
+      .text.arena_i_extent_hooks_ctl*
+      .text.arena_prepare_base_deletion*
+      .text.arenas_bin_i_*
+      .text.arenas_l*
       .text.background_thread_entry*
+      .text.base_unmap.constprop.0*
+      .text.conf*
       .text.emitter_*
       .text.experimental_*
       .text.ge_double_scalarmult_vartime*
       .text.hpa_*
+      .text.max_background_threads_ctl*
+      .text.memalign*
       .text.mul*
       .text.nistz384_point_*
       .text.opt_*
+      .text.psset_*
+      .text.pvalloc*
+      .text.ring_core_0_17_14__CRYPTO_poly1305_*
       .text.ring_core_0_17_14__ChaCha20_ctr32_*
       .text.ring_core_0_17_14__aes_gcm_*
       .text.ring_core_0_17_14__aes_nohw_*
       .text.ring_core_0_17_14__bn_*
       .text.ring_core_0_17_14__chacha20_poly1305_*
+      .text.ring_core_0_17_14__ecp_nistz256_point_add_adx*
+      .text.ring_core_0_17_14__ecp_nistz256_point_add_affine_adx*
+      .text.ring_core_0_17_14__fiat_curve25519_adx_*
+      .text.ring_core_0_17_14__gcm_ghash_clmul*
       .text.ring_core_0_17_14__sha256_block_data_order_nohw*
       .text.ring_core_0_17_14__sha256_block_data_order_ssse3*
       .text.ring_core_0_17_14__sha512_block_data_order_nohw*
@@ -902,9 +1597,12 @@ SECTIONS {
       .text.ring_core_0_17_14__x25519_ge_scalarmult_base_adx*
       .text.ring_core_0_17_14__x25519_sc_muladd*
       .text.ring_core_0_17_14__x25519_sc_reduce*
+      .text.ring_core_0_17_14__x25519_scalar_mult_adx*
+      .text.rust_eh_personality*
       .text.stats_a*
       .text.stats_general_print*
       .text.thread_*
+      .text.v*
     )
   }
 } INSERT AFTER .text;
