@@ -6,6 +6,7 @@
 
 use std::cell::LazyCell;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,6 +39,8 @@ struct State {
     frames: VecDeque<(Bytes, Option<Instant>)>,
     /// Cost of what is queued and of what the writer took and has not yet written.
     bytes: usize,
+    /// Cost of all that was ever queued.
+    pushed: u64,
     sent: LaneCount,
     /// Frames that perished since that was last asked.
     perished: u64,
@@ -84,6 +87,7 @@ impl LaneQueue {
             return Err(SendError::Full);
         }
         state.bytes += cost;
+        state.pushed += cost as u64;
         state.frames.push_back((frame, perishes));
         Ok(())
     }
@@ -138,12 +142,18 @@ impl LaneQueue {
     /// Takes no more frames and forgets those queued.
     pub(crate) fn discard(&self) {
         let mut state = self.state.lock();
-        *state = State { closed: true, sent: state.sent, ..State::default() };
+        *state = State { closed: true, sent: state.sent, pushed: state.pushed, ..State::default() };
     }
 
     /// Cost of what is not yet written.
     pub(crate) fn bytes(&self) -> usize {
         self.state.lock().bytes
+    }
+
+    /// The same as positions in all that was ever queued.
+    pub(crate) fn span(&self) -> Range<u64> {
+        let state = self.state.lock();
+        state.pushed.saturating_sub(state.bytes as u64)..state.pushed
     }
 }
 

@@ -14,6 +14,9 @@ const STANDING_MIN: Duration = Duration::from_millis(500);
 /// The shortest round trip is that of the last one to two of these: routes change.
 const BASE_PERIOD: Duration = Duration::from_secs(60);
 
+/// How long a path is known to be narrow. Then its link tries a larger window again.
+const NARROW_FOR: Duration = Duration::from_secs(120);
+
 /// Acknowledgements over which short pauses are averaged, and the longest pause that counts among them.
 const PAUSES_OVER: f64 = 256.0;
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -41,7 +44,15 @@ pub(super) struct Delay {
     /// When a packet last found no queue.
     short_at: Instant,
     last: Duration,
+    narrow: Option<Narrow>,
     pub(super) jitter: Jitter,
+}
+
+/// A path on which the smallest window has this floor by itself, because each packet takes long to send.
+#[derive(Debug, Clone, Copy)]
+struct Narrow {
+    floor: Duration,
+    until: Instant,
 }
 
 impl Delay {
@@ -51,6 +62,7 @@ impl Delay {
             foreign: Duration::ZERO,
             short_at: now,
             last: Duration::MAX,
+            narrow: None,
             jitter: Jitter::default(),
         }
     }
@@ -87,6 +99,16 @@ impl Delay {
     /// The route has become longer.
     pub(super) fn set_base(&mut self, base: Duration, now: Instant) {
         (self.base, self.foreign) = (Shortest::new(base, now), Duration::ZERO);
+    }
+
+    /// This floor was the link's own work.
+    pub(super) fn note_narrow(&mut self, floor: Duration, now: Instant) {
+        self.narrow = Some(Narrow { floor, until: now + NARROW_FOR });
+    }
+
+    /// Whether the link's own packets are known to explain a floor.
+    pub(super) fn is_narrow(&self, floor: Duration, now: Instant) -> bool {
+        self.narrow.is_some_and(|it| now < it.until && floor <= it.floor * 3 / 2)
     }
 
     /// The highest floor that is no reason to compete, on a path with this base.

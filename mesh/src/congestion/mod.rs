@@ -227,7 +227,12 @@ impl Window {
             packets.clamp(WAIT_MAX, WAITING_PACKETS_FOR) + self.delay.jitter.queue() + share;
         let gain = (floor + limit * 3 / 5).div_duration_f64(took);
         self.empty_rounds = if is_full && waited <= limit / 4 { self.empty_rounds + 1 } else { 0 };
-        if lost >= LOSSES_MANY * self.mtu && lost >= self.bytes / 8 {
+        if self.cross.is_there() && before <= self.initial_window() && waited >= floor * 3 / 5 {
+            // A few more packets have nearly doubled the round trip, so the floor was the time to send its own.
+            self.delay.note_narrow(floor, now);
+            self.cross.forget();
+            self.cut(0, now);
+        } else if lost >= LOSSES_MANY * self.mtu && lost >= self.bytes / 8 {
             self.cut(self.bytes / 4 * 3, now);
         } else if !is_full {
             // The application has little to say, and its acknowledgements are held back for more.
@@ -281,14 +286,16 @@ impl Window {
             {
                 self.delay.set_floor(base);
             }
-            Finding::Floor(floor) if floor <= self.delay.floor_max(base) => {
+            Finding::Floor(floor)
+                if floor <= self.delay.floor_max(base) || self.delay.is_narrow(floor, now) =>
+            {
                 self.delay.set_floor(floor)
             }
             Finding::Floor(floor) if self.delay.has_standing_queue(now) => {
                 self.cross.compete(base, floor, now);
                 self.delay.set_floor(floor);
                 (self.is_starting, self.cut_at) = (true, now);
-                self.set(self.bytes.max(self.initial_window()));
+                self.set(self.bytes.max(2 * WINDOW_MIN * self.mtu));
             }
             Finding::LongerPath(floor) => {
                 self.delay.set_base(floor, now);

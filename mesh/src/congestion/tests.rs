@@ -44,6 +44,16 @@ fn a_narrow_path_is_busy_and_nobody_waits_long_in_front_of_it() {
 }
 
 #[test]
+fn a_very_narrow_path_does_not_take_its_own_packets_for_cross_traffic() {
+    for kbit in [64, 128, 256, 512] {
+        let path = Path { rate: Rate::Steady(kbit), ..MODEM };
+        let (Carried { used, wait_median, wait_p99, .. }, packet) =
+            (median(&path), ms(12_000 / kbit));
+        assert!(used > 0.85 && wait_median <= 2 * packet && wait_p99 <= 5 * packet);
+    }
+}
+
+#[test]
 fn a_wide_path_is_used_and_losses_by_radio_do_not_matter() {
     let lossy = Path { rate: Rate::Steady(20_000), delay: 20, loss: 0.05, ..WIDE };
     for path in [WIDE, lossy, Path { buffer: 6_250, ..WIDE }, CELLULAR, FLAPPING] {

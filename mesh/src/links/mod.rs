@@ -277,6 +277,14 @@ impl Links {
         self.shared.open_link(peer, kind).map_or(0, |link| link.queue(place).bytes())
     }
 
+    /// Where those bytes lie in all that was queued on this link's lane.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn queued_span(&self, peer: NodeKey, lane: Lane) -> std::ops::Range<u64> {
+        let (kind, place) = place_of(lane);
+        self.shared.open_link(peer, kind).map_or(0..0, |link| link.queue(place).span())
+    }
+
     /// Sends a datagram on the fast link. It may be lost, and the oldest waiting one is dropped when
     /// too many wait.
     ///

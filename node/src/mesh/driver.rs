@@ -21,7 +21,7 @@ use verge_broker_core::hub::Hub;
 use verge_broker_core::internal::HubAction;
 use verge_broker_core::shard::api::Ticket;
 use verge_broker_core::shared::NodeShared;
-use verge_mesh::{LinkEvent, LinkKind, LinkLoop, LinkStats, Links, Wanted};
+use verge_mesh::{Lane, LinkEvent, LinkKind, LinkLoop, LinkStats, Links, Wanted};
 use verge_mesh_proto::Addresses;
 use verge_mesh_proto::membership::TWINS;
 use verge_model::{ClientKey, Millis, NodeId, NodeKey, Now, Role};
@@ -419,6 +419,9 @@ impl Driver {
                     HubAction::Mail(to, mail) => self.to_shards.send(to, mail),
                 }
             }
+            if let Some(links) = &self.links {
+                self.uplink.watch_links(|peer| links.queued_span(peer, Lane::Bulk), now);
+            }
             while let Some(output) = self.uplink.poll_output() {
                 again = true;
                 match output {
@@ -491,9 +494,11 @@ impl Driver {
         self.view_due = now.mono + VIEW_PERIOD.max(VIEW_PERIOD_A_MEMBER * others);
         self.view_rests_until = now.mono + VIEW_REST_A_MEMBER * others;
         let service = core.service();
+        let region_logs = core.region_logs().into_iter().map(|(log, _)| log);
         let seen = Seen { members: &members, peers: &peers, links: &links, service, now };
         let mut view = MeshView::new(core.own(), seen, core.counters(), stats)
-            .with_custody(core.held_for_peers());
+            .with_custody(core.held_for_peers())
+            .with_region_custody(region_logs.collect(), self.shared.is_leaf());
         view.buddy = self.hub.copies();
         self.view.store(Arc::new(view));
     }

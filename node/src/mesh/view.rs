@@ -154,6 +154,8 @@ pub struct MeshView {
     pub links: LinkStats,
     /// What this node keeps for others.
     pub custody: Vec<CustodySnapshot>,
+    /// What it keeps for regions, and has not moved to the log of a node yet.
+    region_custody: Vec<CustodySnapshot>,
     /// Who has second copies of this node's sessions.
     pub buddy: Option<BuddyView>,
 }
@@ -202,7 +204,8 @@ impl MeshView {
             infos.map(|info| (region_key(&info.region), format!("region {}", info.region)));
         let beyond = [(BEYOND, "other regions".to_owned())];
         let names = regions.chain(beyond).chain(names).collect();
-        Self { members: views, names, counters, links, custody: Vec::new(), buddy: None }
+        let (custody, region_custody) = <_>::default();
+        Self { members: views, names, counters, links, custody, region_custody, buddy: None }
     }
 
     /// The same, with what this node keeps for others, whether a link leads there or not.
@@ -216,6 +219,19 @@ impl MeshView {
         }
         self.custody = custody;
         self
+    }
+
+    /// The same with the logs of regions. At a leaf, that of all regions holds what goes to its servers.
+    pub(crate) fn with_region_custody(mut self, logs: Vec<CustodySnapshot>, is_leaf: bool) -> Self {
+        if is_leaf {
+            self.names.insert(BEYOND, "regional nodes".to_owned());
+        }
+        Self { region_custody: logs, ..self }
+    }
+
+    /// What this node keeps for other nodes and for regions.
+    pub(crate) fn all_custody(&self) -> impl Iterator<Item = &CustodySnapshot> {
+        self.custody.iter().chain(&self.region_custody)
     }
 
     /// A node's name, or its key while the name is not known.

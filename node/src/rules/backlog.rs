@@ -10,6 +10,7 @@ use tokio::sync::{oneshot, watch};
 use utoipa::ToSchema;
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_connect::web::blocking;
+use verge_mesh_proto::uplink::SINK_PREFIX;
 use verge_rules::{Destination, RuleSet};
 use verge_runtime::clock::instant;
 use verge_runtime::idle::Pace;
@@ -87,6 +88,14 @@ impl Backlogs {
 
     pub(super) fn snapshot(&self) -> Vec<Backlog> {
         self.all.lock().values().filter(|it| !it.destination.is_empty()).cloned().collect()
+    }
+
+    /// The streams of sinks that have rows, each with its destination.
+    pub(super) fn waiting_sinks(&self) -> Vec<(u16, String)> {
+        let all = self.all.lock();
+        let sinks =
+            all.iter().filter(|(_, it)| it.rows > 0 && it.destination.starts_with(SINK_PREFIX));
+        sinks.map(|(stream, it)| (*stream, it.destination.clone())).collect()
     }
 
     /// How long the first row of a stream has been the first.

@@ -187,6 +187,11 @@ impl Rules {
         self.backlogs.snapshot()
     }
 
+    /// Those that wait for the cloud tier, by stream and destination.
+    pub(crate) fn waiting_sinks(&self) -> Vec<(u16, String)> {
+        self.backlogs.waiting_sinks()
+    }
+
     /// Starts the tasks that close windows, bound the outbox, and serve webhooks and bridges.
     pub fn start(self: &Arc<Self>, runtime: &Handle, outbox: &Outbox, shards: &[ShardMailbox]) {
         let parts =

@@ -3,6 +3,7 @@
 //! [`Outlets`](verge_mesh_proto::uplink::Outlets) holds the protocol logic. This module reads rows, compresses them on a thread that
 //! may block, and waits briefly to fill batches when rows arrive slowly.
 
+mod pace;
 mod packing;
 mod stream;
 
@@ -23,7 +24,7 @@ use verge_storage::outbox_runs::Runs;
 use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::{Batch, LogKey, Store, StoreError};
 
-use self::packing::{Job, Packing};
+use self::packing::{Job, Packing, Wanted};
 use self::stream::Stream;
 
 /// zstd's level: above it, time grows faster than the batch shrinks.
@@ -154,9 +155,6 @@ impl Uplink {
         };
         let number = frame.stream().stream;
         if let Some(Some(stream)) = self.streams.get_mut(&number) {
-            if let Frame::Ack { stream, last } = frame {
-                self.packing.handle_ack(from, stream, last);
-            }
             stream.handle_frame(
                 (from, &frame),
                 || self.runs.join(&*self.store, number).is_ok(),
@@ -196,12 +194,22 @@ impl Uplink {
         self.now = now.mono;
         let read = match read {
             RowsRead(Done::Read(read)) => read,
-            RowsRead(Done::Packed(job)) => return self.packing.handle_done(job),
+            RowsRead(Done::Packed(job)) => return self.packing.handle_done(job, now.mono),
         };
         self.packing.read_ended(read.peer);
         if let Some(Some(stream)) = self.streams.get_mut(&read.stream) {
             stream.handle_rows((read.peer, read.run, read.from), read.rows, now);
         }
+    }
+
+    /// Looks how far the bulk links have come, once they have been given all frames so far.
+    pub(crate) fn watch_links(&mut self, queued: impl Fn(NodeKey) -> Range<u64>, now: Now) {
+        let is_unsent = |peer, number| {
+            if let Some(Some(stream)) = self.streams.get_mut(&number) {
+                stream.note_unsent(peer, now);
+            }
+        };
+        self.packing.watch_links(queued, is_unsent, now.mono);
     }
 
     /// Does what is due.
@@ -237,7 +245,7 @@ impl Uplink {
             let next =
                 streams.find_map(|(number, it)| Some((*number, it.as_mut()?.poll_output()?)));
             let Some((stream, (output, run))) = next else {
-                self.begin_packing();
+                self.begin_jobs();
                 return None;
             };
             match output {
@@ -245,8 +253,7 @@ impl Uplink {
                 SenderOutput::Read { peer, from, rows_max, bytes_max } => {
                     let rows_max = rows_max.min(self.section.batch_rows_max);
                     let bytes_max = bytes_max.min(self.section.batch_bytes_max);
-                    self.packing.read_begun(peer);
-                    self.begin_read((stream, peer), (from, run), rows_max, bytes_max);
+                    self.packing.want(Wanted { peer, stream, from, run, rows_max, bytes_max });
                 }
                 SenderOutput::Trim { upto } => {
                     let mut batch = Batch::new();
@@ -299,7 +306,10 @@ impl Uplink {
         Ok(())
     }
 
-    fn begin_packing(&mut self) {
+    fn begin_jobs(&mut self) {
+        while let Some(wanted) = self.packing.poll_read() {
+            self.begin_read(wanted);
+        }
         while let Some(job) = self.packing.poll_job(self.now) {
             let (done, now) = (self.read.clone(), self.now);
             tokio::task::spawn_blocking(move || {
@@ -309,13 +319,7 @@ impl Uplink {
         }
     }
 
-    fn begin_read(
-        &self,
-        (stream, peer): (u16, NodeKey),
-        (from, run): (u64, Range<u64>),
-        rows_max: usize,
-        bytes_max: usize,
-    ) {
+    fn begin_read(&self, Wanted { peer, stream, from, run, rows_max, bytes_max }: Wanted) {
         // A peer that has no row of a run asks from 1 on, where the rows of earlier runs are.
         let (range, run) = (from.max(run.start)..run.end, run.start);
         let (store, done) = (Arc::clone(&self.store), self.read.clone());

@@ -1,40 +1,82 @@
 //! [Packs](verge_service::mesh::uplink_packing) each link's frames in order, on a thread that may block.
+//!
+//! A stream's next batch is read only when its last has nearly left. On a busy link, batches are then few and
+//! large, and every stream has rows to go with the others'.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::mem::take;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use bytes::Bytes;
-use verge_mesh_proto::uplink::StreamKey;
 use verge_model::{Millis, NodeKey};
-use verge_service::mesh::uplink_packing::Packer;
+use verge_service::mesh::uplink_packing::{Packed, Packer};
+
+use super::pace::Pace;
+
+/// Rows of a stream that a peer is to get.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Wanted {
+    pub(super) peer: NodeKey,
+    pub(super) stream: u16,
+    pub(super) from: u64,
+    /// The rows of the run that they are in.
+    pub(super) run: Range<u64>,
+    pub(super) rows_max: usize,
+    pub(super) bytes_max: usize,
+}
 
 #[derive(Default)]
 pub(super) struct Packing {
     links: BTreeMap<NodeKey, Link>,
     links_begun: u64,
     ready: VecDeque<(NodeKey, Bytes)>,
+    /// For links that are not packed.
+    reads: VecDeque<Wanted>,
 }
 
+#[derive(Default)]
 struct Link {
     number: u64,
     /// `None` while a job has it.
     packer: Option<Packer>,
     waiting: Vec<Bytes>,
+    wanted: BTreeMap<u16, Wanted>,
     /// Batches that are being read. The others wait for them, and so share their packets.
     reads: usize,
-    /// Acknowledgements that the packer has not heard of.
-    acked: BTreeMap<StreamKey, u64>,
+    pace: Pace,
+    /// The streams of the last portion, and those that stayed behind.
+    unsent: BTreeSet<u16>,
 }
 
 impl Link {
-    /// When the packer stops holding rows back. A read that is under way ends with a job anyway.
+    fn has_rows(&self) -> bool {
+        self.packer.as_ref().is_some_and(|it| it.held().next().is_some())
+    }
+
+    /// A job or a read that is under way wakes the thread anyway.
     fn poll_timeout(&self) -> Option<Millis> {
-        self.packer.as_ref().filter(|_| self.reads == 0)?.poll_timeout()
+        let packer = self.packer.as_ref().filter(|_| self.reads == 0 && self.has_rows())?;
+        self.pace.poll_timeout().or_else(|| packer.poll_timeout())
+    }
+
+    fn poll_read(&mut self) -> Option<Wanted> {
+        // A batch among the waiting frames is not counted yet.
+        let packer = self.packer.as_ref().filter(|_| self.waiting.is_empty())?;
+        let portion = self.pace.portion_bytes();
+        let is_supplied =
+            |stream| packer.held().any(|(key, bytes)| key.stream == stream && bytes >= portion);
+        let stream = self.wanted.keys().copied().find(|stream| !is_supplied(*stream))?;
+        self.reads += 1;
+        self.wanted.remove(&stream)
     }
 
     fn has_work(&self, now: Millis) -> bool {
-        let is_due = self.poll_timeout().is_some_and(|due| due <= now || !self.acked.is_empty());
-        is_due || (self.reads == 0 && !self.waiting.is_empty())
+        let is_due = |packer: &Packer| packer.poll_timeout().is_none_or(|due| due <= now);
+        let may_send = self.has_rows() && self.pace.has_room();
+        self.reads == 0
+            && self
+                .packer
+                .as_ref()
+                .is_some_and(|it| !self.waiting.is_empty() || may_send && is_due(it))
     }
 }
 
@@ -44,12 +86,13 @@ pub(super) struct Job {
     link: u64,
     packer: Packer,
     frames: Vec<Bytes>,
-    acked: BTreeMap<StreamKey, u64>,
+    room: usize,
+    packed: Packed,
 }
 
 impl Job {
     pub(super) fn run(mut self, now: Millis) -> Self {
-        self.frames = self.packer.pack(self.frames, &self.acked, now);
+        self.packed = self.packer.pack(std::mem::take(&mut self.frames), self.room, now);
         self
     }
 }
@@ -58,14 +101,8 @@ impl Packing {
     /// There is a new link to a peer that unpacks.
     pub(super) fn link_up(&mut self, peer: NodeKey) {
         self.links_begun += 1;
-        let link = Link {
-            number: self.links_begun,
-            packer: Some(<_>::default()),
-            waiting: Vec::new(),
-            reads: 0,
-            acked: BTreeMap::new(),
-        };
-        self.links.insert(peer, link);
+        let (number, packer) = (self.links_begun, Some(Packer::default()));
+        self.links.insert(peer, Link { number, packer, ..Link::default() });
     }
 
     pub(super) fn link_down(&mut self, peer: NodeKey) {
@@ -80,8 +117,17 @@ impl Packing {
         }
     }
 
-    pub(super) fn read_begun(&mut self, peer: NodeKey) {
-        self.links.entry(peer).and_modify(|link| link.reads += 1);
+    /// It replaces what the stream has wanted before.
+    pub(super) fn want(&mut self, wanted: Wanted) {
+        match self.links.get_mut(&wanted.peer) {
+            Some(link) => drop(link.wanted.insert(wanted.stream, wanted)),
+            None => self.reads.push_back(wanted),
+        }
+    }
+
+    /// What to read now.
+    pub(super) fn poll_read(&mut self) -> Option<Wanted> {
+        self.reads.pop_front().or_else(|| self.links.values_mut().find_map(Link::poll_read))
     }
 
     /// It may have begun on an earlier link.
@@ -89,9 +135,18 @@ impl Packing {
         self.links.entry(peer).and_modify(|link| link.reads = link.reads.saturating_sub(1));
     }
 
-    pub(super) fn handle_ack(&mut self, peer: NodeKey, stream: StreamKey, last: u64) {
-        if let Some(link) = self.links.get_mut(&peer) {
-            link.acked.insert(stream, last);
+    /// Asks what is queued on each link that was busy, and tells of the streams whose rows are still there or here.
+    pub(super) fn watch_links(
+        &mut self,
+        queued: impl Fn(NodeKey) -> Range<u64>,
+        mut is_unsent: impl FnMut(NodeKey, u16),
+        now: Millis,
+    ) {
+        let is_handed = self.ready.is_empty();
+        for (peer, link) in self.links.iter_mut().filter(|(_, it)| is_handed && !it.pace.has_room())
+        {
+            link.pace.handle_lane(queued(*peer), now);
+            link.unsent.iter().for_each(|stream| is_unsent(*peer, *stream));
         }
     }
 
@@ -100,18 +155,26 @@ impl Packing {
     }
 
     pub(super) fn poll_job(&mut self, now: Millis) -> Option<Job> {
-        self.links.iter_mut().filter(|(_, link)| link.has_work(now)).find_map(|(peer, link)| {
-            let packer = link.packer.take()?;
-            let (frames, acked) = (take(&mut link.waiting), take(&mut link.acked));
-            Some(Job { peer: *peer, link: link.number, packer, frames, acked })
+        let (peer, link) = self.links.iter_mut().find(|(_, link)| link.has_work(now))?;
+        Some(Job {
+            peer: *peer,
+            link: link.number,
+            packer: link.packer.take()?,
+            frames: std::mem::take(&mut link.waiting),
+            room: if link.pace.has_room() { link.pace.portion_bytes() } else { 0 },
+            packed: Packed::default(),
         })
     }
 
-    pub(super) fn handle_done(&mut self, Job { peer, link, packer, frames, .. }: Job) {
-        if let Some(link) = self.links.get_mut(&peer).filter(|it| it.number == link) {
-            link.packer = Some(packer);
-            self.ready.extend(frames.into_iter().map(|frame| (peer, frame)));
+    pub(super) fn handle_done(&mut self, Job { peer, link, packer, packed, .. }: Job, now: Millis) {
+        let Some(link) = self.links.get_mut(&peer).filter(|it| it.number == link) else { return };
+        if !packed.streams.is_empty() {
+            link.pace.handle_sent(packed.is_full, now);
+            link.unsent = packed.streams;
         }
+        link.unsent.extend(packer.held().map(|(key, _)| key.stream));
+        link.packer = Some(packer);
+        self.ready.extend(packed.frames.into_iter().map(|frame| (peer, frame)));
     }
 
     /// The next frame to send.
@@ -122,28 +185,66 @@ impl Packing {
 
 #[cfg(test)]
 mod tests {
+    use verge_mesh_proto::uplink::{Batch, Frame, StreamKey};
+
     use super::*;
+
+    const PEER: NodeKey = NodeKey(1);
+    const NOW: Millis = Millis(0);
+
+    fn wanted(stream: u16) -> Wanted {
+        Wanted { peer: PEER, stream, from: 1, run: 1..9, rows_max: 1, bytes_max: 1 }
+    }
+
+    fn batch(stream: u16) -> Bytes {
+        let stream = StreamKey { origin: NodeKey(2), log_id: 3, stream };
+        let (origin_id, name, bytes) = ("u".parse().unwrap(), "messages".into(), Bytes::new());
+        let raw_len = 3 << 20;
+        let batch =
+            Batch { stream, origin_id, name, first: 1, last: 1, encoding: 1, raw_len, bytes };
+        Frame::Batch(batch).encode()
+    }
+
+    fn sent(packing: &mut Packing) -> Vec<Bytes> {
+        while let Some(job) = packing.poll_job(NOW) {
+            packing.handle_done(job.run(NOW), NOW);
+        }
+        std::iter::from_fn(|| packing.poll_frame()).map(|(_, frame)| frame).collect()
+    }
 
     #[test]
     fn a_link_has_one_job_at_a_time_and_none_of_an_earlier_link() {
-        let (mut packing, peer) = (Packing::default(), NodeKey(1));
-        packing.link_up(peer);
-        packing.push(peer, "old".into());
-        let old = packing.poll_job(Millis(0)).unwrap();
-        packing.link_down(peer);
-        packing.link_up(peer);
-        packing.push(peer, "first".into());
-        packing.read_begun(peer);
-        assert!(packing.poll_job(Millis(0)).is_none());
-        packing.read_ended(peer);
-        let first = packing.poll_job(Millis(0)).unwrap();
-        packing.push(peer, "second".into());
-        packing.handle_done(old);
-        assert!(packing.poll_job(Millis(0)).is_none());
-        packing.handle_done(first);
-        let second = packing.poll_job(Millis(0)).unwrap();
-        packing.handle_done(second);
-        let frames = Vec::from_iter(std::iter::from_fn(|| packing.poll_frame()));
-        assert_eq!(frames, [(peer, "first".into()), (peer, "second".into())]);
+        let mut packing = Packing::default();
+        packing.link_up(PEER);
+        packing.push(PEER, "old".into());
+        let old = packing.poll_job(NOW).unwrap();
+        packing.link_down(PEER);
+        packing.link_up(PEER);
+        packing.want(wanted(0));
+        assert_eq!(packing.poll_read(), Some(wanted(0)));
+        packing.push(PEER, "first".into());
+        assert!(packing.poll_job(NOW).is_none());
+        packing.read_ended(PEER);
+        let first = packing.poll_job(NOW).unwrap();
+        packing.push(PEER, "second".into());
+        packing.handle_done(old.run(NOW), NOW);
+        assert!(packing.poll_job(NOW).is_none());
+        packing.handle_done(first.run(NOW), NOW);
+        assert_eq!(sent(&mut packing), ["first", "second"]);
+    }
+
+    #[test]
+    fn while_a_link_is_busy_rows_stay_here_and_no_more_of_their_stream_are_read() {
+        let mut packing = Packing::default();
+        packing.link_up(PEER);
+        [0, 1].into_iter().for_each(|stream| packing.push(PEER, batch(stream)));
+        assert_eq!(sent(&mut packing), [batch(0)]);
+        packing.want(wanted(1));
+        let mut unsent = Vec::new();
+        packing.watch_links(|_| 0..50, |_, stream| unsent.push(stream), NOW);
+        assert_eq!((unsent, sent(&mut packing), packing.poll_read()), (vec![0, 1], vec![], None));
+        assert!(packing.poll_timeout() > Some(NOW));
+        packing.watch_links(|_| 50..50, |_, _| (), NOW);
+        assert_eq!((sent(&mut packing), packing.poll_read()), (vec![batch(1)], Some(wanted(1))));
     }
 }

@@ -152,6 +152,11 @@ impl Stream {
         }
     }
 
+    /// Rows for a peer have not left this node yet.
+    pub(super) fn note_unsent(&mut self, peer: NodeKey, now: Now) {
+        self.outlets().for_each(|outlets| outlets.note_unsent(peer, now));
+    }
+
     /// Tells the outlets of the rows that have come.
     pub(super) fn tell(&mut self) {
         self.tell_at = None;

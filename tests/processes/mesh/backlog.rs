@@ -6,15 +6,16 @@ use verge_mqtt_proto::QoS;
 
 use super::relay::{Relay, Way};
 use crate::client::Client;
-use crate::node::{Node, routed};
+use crate::node::{Node, linked};
 use crate::site::Site;
 use crate::time::{Duration, millis, now, pause, until};
 
 #[test]
 fn a_backlog_that_keeps_growing_raises_an_alarm_and_one_that_shrinks_has_an_end() {
     let site = Site::new();
-    let mut nodes =
-        [("desk", "regional"), ("unit", "rsu")].map(|(name, role)| site.mesh_node(name, role, &[]));
+    // A leaf moves only a few hundred messages at a time to the log of its server.
+    let leaves = |(name, role)| site.mesh_node(name, role, &[]).with(["mesh.topology=leaves"]);
+    let mut nodes = [("desk", "regional"), ("unit", "rsu")].map(leaves);
     let addresses = nodes.iter().map(Node::mesh_addr).collect();
     let relay = Relay::new(addresses, &[Ipv4Addr::LOCALHOST.into(); 2], 1);
     nodes[1].args(["--join", &relay.front(0).to_string()]);
@@ -26,7 +27,7 @@ fn a_backlog_that_keeps_growing_raises_an_alarm_and_one_that_shrinks_has_an_end(
     let mut all = Client::v5("all");
     all.connect(far.mqtt);
     all.subscribe("log/#", QoS::AtLeastOnce);
-    routed(near, "log/#", far);
+    linked(&[far, near]);
     relay.between(0, 1, Way { bits_per_second: 200_000, ..Way::CLEAR });
     let mut reporter = Client::v5("reporter");
     reporter.connect(near.mqtt);

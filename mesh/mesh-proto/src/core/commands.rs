@@ -442,6 +442,18 @@ impl MeshCore {
         self.carries.held().map(|(.., messages)| messages).sum()
     }
 
+    /// The same by log, with a region as its `peer`, and with the node that it goes through now. A leaf's
+    /// messages for its servers are among them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn region_logs(&self) -> Vec<(CustodySnapshot, Option<NodeKey>)> {
+        let log = |(peer, class, messages)| {
+            let acked = self.carries.moved(peer, class);
+            (CustodySnapshot { peer, class, acked, messages }, self.regions.ways().at_once(peer))
+        };
+        self.carries.held().map(log).collect()
+    }
+
     /// Every peer with an established link, in the order of keys.
     #[must_use]
     pub fn peers(&self) -> Vec<PeerSnapshot> {

@@ -119,6 +119,12 @@ impl Outlets {
         self.senders.values().filter_map(Sender::poll_timeout).min()
     }
 
+    /// See [`Sender::note_unsent`].
+    #[doc(hidden)]
+    pub fn note_unsent(&mut self, peer: NodeKey, now: Now) {
+        self.senders.entry(peer).and_modify(|sender| sender.note_unsent(now));
+    }
+
     /// The senders, by peer.
     pub fn senders(&self) -> impl Iterator<Item = (NodeKey, &Sender)> {
         self.senders.iter().map(|(peer, sender)| (*peer, sender))

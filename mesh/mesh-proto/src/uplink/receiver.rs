@@ -177,6 +177,8 @@ struct Stream {
     resumed_at: Option<u64>,
     /// A batch was refused for want of room.
     starved: bool,
+    /// When its last batch was accepted.
+    received_at: Millis,
 }
 
 #[derive(Debug)]
@@ -389,6 +391,7 @@ impl Receiver {
             held: VecDeque::new(),
             resumed_at: None,
             starved: false,
+            received_at: Millis(0),
         };
         self.streams.insert(key, stream);
         self.outputs.push_back(ReceiverOutput::Load {
@@ -444,7 +447,7 @@ impl Receiver {
         }
         let held = HeldBatch { after: stream.accepted, batch };
         stream.accepted = held.batch.last;
-        stream.resumed_at = None;
+        (stream.resumed_at, stream.received_at) = (None, now.mono);
         self.held_rows += held.rows();
         self.held_bytes += size;
         stream.held.push_back(held);

@@ -227,6 +227,14 @@ impl Sender {
         self.fill();
     }
 
+    /// Batches still wait for a slow link, so their acknowledgement is not late.
+    #[doc(hidden)]
+    pub fn note_unsent(&mut self, now: Now) {
+        if self.state == SenderState::Streaming && !self.in_flight.is_empty() {
+            self.await_ack(now);
+        }
+    }
+
     /// A deadline of [`Sender::poll_timeout`] passed.
     pub fn handle_timeout(&mut self, now: Now) {
         if self.deadline.is_none_or(|deadline| now.mono < deadline) {

@@ -4,7 +4,7 @@
 //! With that history as zstd's prefix, a message also crosses once if its rows leave at different
 //! times, and so does what successive bundles have in common.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -50,15 +50,21 @@ pub struct Packer {
     streaming: BTreeSet<StreamKey>,
 }
 
+/// What a [`Packer`] sends.
+#[derive(Debug, Default)]
+pub struct Packed {
+    /// In this order.
+    pub frames: Vec<Bytes>,
+    /// The streams whose rows are in them.
+    pub streams: BTreeSet<u16>,
+    /// Whether more rows would have gone with more room.
+    pub is_full: bool,
+}
+
 impl Packer {
-    /// Takes uplink frames and the last row that each stream has had acknowledged, and gives what to send now.
-    pub fn pack(
-        &mut self,
-        frames: Vec<Bytes>,
-        acked: &BTreeMap<StreamKey, u64>,
-        now: Millis,
-    ) -> Vec<Bytes> {
-        let mut out = Vec::new();
+    /// Takes uplink frames, and gives those to send now, with about `room` bytes of rows at most.
+    pub fn pack(&mut self, frames: Vec<Bytes>, mut room: usize, now: Millis) -> Packed {
+        let mut out = Packed::default();
         for frame in frames {
             match Frame::decode(&frame) {
                 Ok(Frame::Batch(batch)) => {
@@ -75,24 +81,39 @@ impl Packer {
                 }
                 Ok(Frame::Resume { .. } | Frame::Ack { .. }) | Err(_) => {}
             }
-            out.push(frame);
+            out.frames.push(frame);
         }
-        for (stream, last) in acked {
-            self.queue.handle_ack(*stream, *last);
-        }
-        while let Some(next) = self.queue.poll(now, open) {
+        let held_bytes = |queue: &Queue| queue.held().map(|(_, bytes)| bytes).sum::<usize>();
+        let (mut held, rest_min) = (held_bytes(&self.queue), room / 4);
+        while room > rest_min
+            && let Some(next) = self.queue.poll(room, now, open)
+        {
             match next {
-                Next::Batch(batch) => out.push(Frame::Batch(batch).encode()),
-                Next::Bundle(batches) => match self.compress(&bundle::encode(&batches), now) {
-                    Some(packed) => out.push(packed),
-                    None => out.extend(batches.into_iter().filter_map(close)),
-                },
+                Next::Batch(batch) => {
+                    out.streams.insert(batch.stream.stream);
+                    out.frames.push(Frame::Batch(batch).encode());
+                }
+                Next::Bundle(batches) => {
+                    out.streams.extend(batches.iter().map(|it| it.stream().stream));
+                    match self.compress(&bundle::encode(&batches), now) {
+                        Some(packed) => out.frames.push(packed),
+                        None => out.frames.extend(batches.into_iter().filter_map(close)),
+                    }
+                }
             }
+            let left = held_bytes(&self.queue);
+            (room, held) = (room.saturating_sub(held.saturating_sub(left)), left);
         }
+        out.is_full = room <= rest_min;
         out
     }
 
-    /// When to call [`Packer::pack`] without new frames, if it holds rows back.
+    /// The streams that have rows here, each with about their bytes.
+    pub fn held(&self) -> impl Iterator<Item = (StreamKey, usize)> {
+        self.queue.held()
+    }
+
+    /// Until when those rows wait for another stream's, although the link has room.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {
         self.queue.poll_timeout()
@@ -233,7 +254,7 @@ mod tests {
             let frames = [0, 1, 2].map(|stream| batch(stream, seq as u64, len));
             let (mut bytes, now) = (0, Millis((seq * seq * 10) as u64));
             for frames in frames.chunks(together) {
-                let packed = packer.pack(frames.to_vec(), &BTreeMap::new(), now).remove(0);
+                let packed = packer.pack(frames.to_vec(), 1 << 22, now).frames.remove(0);
                 bytes += packed.len();
                 assert_eq!(unpacker.unpack(packed).unwrap(), frames);
             }
@@ -245,7 +266,7 @@ mod tests {
     #[test]
     fn after_a_missing_frame_none_is_misread_and_an_offer_begins_again() {
         let (mut packer, mut unpacker) = (Packer::default(), Unpacker::default());
-        let mut pack = |frame| packer.pack(vec![frame], &BTreeMap::new(), Millis(0)).remove(0);
+        let mut pack = |frame| packer.pack(vec![frame], 1 << 22, Millis(0)).frames.remove(0);
         let [first, _missing, third] = [1, 2, 2].map(|seq| pack(batch(0, seq, 500)));
         assert!(unpacker.unpack(first).is_ok());
         assert_eq!(unpacker.unpack(third), Err(UnpackError));

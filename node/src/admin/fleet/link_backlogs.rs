@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_mesh_proto::CustodySnapshot;
-use verge_model::Role;
+use verge_model::{NodeKey, Role};
 use verge_runtime::clock::instant;
 use verge_service::fleet::status::{Alarm, LinkBacklog};
 use verge_storage::LogKey;
@@ -133,7 +133,7 @@ fn levels_of_peers(custody: &[CustodySnapshot], mesh: &MeshView) -> BTreeMap<Str
 impl Admin {
     /// Takes a sample. An idle node's mesh thread is not woken for it.
     pub(in crate::admin) async fn sample_link_backlogs(&self) {
-        let is_idle = self.mesh.load().custody.is_empty() && self.uplink_pending() == 0;
+        let is_idle = self.outbound_backlog() == 0;
         let levels = if is_idle { Some(BTreeMap::new()) } else { self.link_levels().await };
         levels.into_iter().for_each(|levels| self.dashboard.backlogs.note(levels, instant()));
     }
@@ -144,16 +144,27 @@ impl Admin {
     }
 
     async fn link_levels(&self) -> Option<BTreeMap<String, Level>> {
-        let custody = self.mailboxes.hub.inspect(|hub| hub.core().held_for_peers());
+        let custody = self.mailboxes.hub.inspect(|hub| {
+            // A region's log waits for the link to its relay.
+            let relayed = |(log, via): (CustodySnapshot, Option<NodeKey>)| CustodySnapshot {
+                peer: via.unwrap_or(log.peer),
+                ..log
+            };
+            let mut logs = hub.core().held_for_peers();
+            logs.extend(hub.core().region_logs().into_iter().map(relayed));
+            logs
+        });
         let custody = timeout(ANSWER_WITHIN, custody).await.ok()?.ok()?;
         let mesh = self.mesh.load();
         let mut levels = levels_of_peers(&custody, &mesh);
-        if let Ok(log) = self.store.log_bounds(LogKey::Outbox { stream: UPLINK_STREAM }) {
-            let is_linked = (mesh.members.iter())
-                .any(|it| it.linked && it.role.as_deref() == Some(Role::Cloud.as_str()));
+        let is_linked = (mesh.members.iter())
+            .any(|it| it.linked && it.role.as_deref() == Some(Role::Cloud.as_str()));
+        let lake = (UPLINK_STREAM, CLOUD_TIER.to_owned());
+        for (stream, to) in self.rules.waiting_sinks().into_iter().chain([lake]) {
+            let Ok(log) = self.store.log_bounds(LogKey::Outbox { stream }) else { continue };
             let level =
                 Level { messages: log.len(), longest: log.len(), passed: log.first, is_linked };
-            levels.insert(CLOUD_TIER.to_owned(), level);
+            levels.insert(to, level);
         }
         levels.retain(|_, level| level.messages >= MESSAGES_MIN);
         Some(levels)

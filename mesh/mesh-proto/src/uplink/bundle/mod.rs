@@ -49,6 +49,12 @@ impl Rows {
         Some(Self { head: Head { stream, origin_id, name }, first, last, rows })
     }
 
+    /// Its stream.
+    #[must_use]
+    pub fn stream(&self) -> StreamKey {
+        self.head.stream
+    }
+
     /// The batch, with what `compress` makes of its rows in this `encoding`.
     pub fn into_batch(
         self,

@@ -1,9 +1,10 @@
 //! Decides which rows of a link's streams share a bundle.
 //!
-//! Live rows go as they come. A backlog is larger than any history, so after a new link its streams
-//! go in step: none passes the time up to which another has been read. Only the rows that a stream
-//! had at its first offer are waited for, and only briefly once the link has nothing to do, so a slow or
-//! absent sink does not hold up the others.
+//! Rows wait here until the link has room, and the oldest go first. So the streams keep in step while the
+//! link is what limits them, and one that has fallen behind catches up with the others.
+//!
+//! On a fast link, the stream that resumes first after an outage would be far ahead at once. It therefore
+//! waits for the backlogs of the others, but only briefly, so that a slow or absent sink holds up nobody.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,19 +15,19 @@ use verge_storage::Record as _;
 use super::{BATCHES_MAX, Rows};
 use crate::uplink::{BATCH_BYTES_MAX, Batch, StreamKey};
 
-/// How long, in all, rows wait for another stream while all that their own has sent is acknowledged.
-const IDLE_WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// The longest single wait, which is less than a sender waits for its acknowledgement.
-const STEP_WAIT_MAX: Duration = Duration::from_secs(20);
+/// How long, in all, a link that has room waits for the backlogs of its streams.
+const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Fewer bytes do not wait, since the compressor's history holds them until the other streams' come.
 const WAITING_BYTES_MIN: usize = 32 << 10;
 
-/// A batch of more bytes gains nothing from the history, and goes as it is unless it has company.
+/// A stream whose rows were passed over so often has the next bundle, whatever their time.
+const PASSED_OVER_MAX: u8 = 2;
+
+/// A batch of more bytes gains nothing from the history, and goes as it is if it has no company and fits.
 const ALONE_BYTES_MAX: usize = 256 << 10;
 
-/// Bytes of the batches from which a bundle is made, and of one of them.
+/// Bytes of a bundle's rows, and of a batch that is opened for them.
 const TAKEN_BYTES_MAX: usize = 4 << 20;
 const OPENED_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 
@@ -44,19 +45,19 @@ pub enum Next {
 pub struct Queue {
     streams: BTreeMap<StreamKey, Stream>,
     waiting_since: Option<Millis>,
-    idle_since: Option<Millis>,
-    idle_before: Duration,
+    waited: Duration,
 }
 
 #[derive(Debug, Default)]
 struct Stream {
-    /// What is left of the first batch, and about its bytes.
-    opened: Option<(Rows, usize)>,
+    /// What is left of the first batch.
+    opened: Option<Rows>,
     closed: VecDeque<Batch>,
-    /// The last row of its backlog, until that has been given.
+    /// About the bytes of both, before compression.
+    bytes: usize,
+    /// The last row of the backlog that it had at its first offer, until that has been given.
     awaited: Option<u64>,
-    sent: u64,
-    acked: u64,
+    passed_over: u8,
 }
 
 impl Stream {
@@ -64,32 +65,40 @@ impl Stream {
         self.opened.is_none() && self.closed.is_empty()
     }
 
-    fn is_missing(&self) -> bool {
-        self.awaited.is_some() && self.is_empty()
+    /// The size of each opened row, with the latest time so far: a clock may step back.
+    fn times(&self) -> impl Iterator<Item = (UnixMillis, usize)> {
+        let rows = self.opened.iter().flat_map(|it| &it.rows);
+        rows.scan(UnixMillis(0), |latest, (_, row)| {
+            *latest = row.published_at.max(*latest);
+            Some((*latest, row.encoded_len_hint()))
+        })
     }
 
-    fn bytes(&self) -> usize {
-        let closed: usize = self.closed.iter().map(|it| it.raw_len as usize).sum();
-        closed + self.opened.as_ref().map_or(0, |(_, bytes)| *bytes)
-    }
-
-    /// Takes the rows of the opened batch up to a time.
-    fn take(&mut self, upto: Option<UnixMillis>) -> Option<(Rows, usize)> {
-        let (rest, bytes) = self.opened.as_mut()?;
-        let is_due = |at: UnixMillis| upto.is_none_or(|upto| at <= upto);
-        let count = rest.rows.iter().take_while(|(_, row)| is_due(row.published_at)).count();
+    /// Takes the opened rows up to a time, as far as `room` goes.
+    fn take(&mut self, upto: UnixMillis, room: &mut usize) -> Option<Rows> {
+        let (mut count, mut bytes) = (0, 0);
+        for (_, size) in self.times().take_while(|(at, _)| *at <= upto) {
+            if bytes + size > *room {
+                break;
+            }
+            (count, bytes) = (count + 1, bytes + size);
+        }
+        *room -= bytes;
+        let rest = self.opened.as_mut()?;
         let taken = if count == rest.rows.len() {
             self.opened.take()?
         } else {
             let last = rest.rows[count.checked_sub(1)?].0;
-            let rows = Vec::from_iter(rest.rows.drain(..count));
-            let size = rows.iter().map(|(_, row)| row.encoded_len_hint()).sum();
             let first = std::mem::replace(&mut rest.first, last + 1);
-            *bytes = bytes.saturating_sub(size);
-            (Rows { head: rest.head.clone(), first, last, rows }, size)
+            Rows { head: rest.head.clone(), first, last, rows: rest.rows.drain(..count).collect() }
         };
-        self.sent = taken.0.last;
+        self.note_sent(bytes);
         Some(taken)
+    }
+
+    fn note_sent(&mut self, bytes: usize) {
+        self.bytes = if self.is_empty() { 0 } else { self.bytes.saturating_sub(bytes).max(1) };
+        self.passed_over = 0;
     }
 }
 
@@ -105,74 +114,86 @@ impl Queue {
     pub fn handle_batch(&mut self, batch: Batch) {
         let stream = self.streams.entry(batch.stream).or_default();
         stream.awaited.take_if(|last| *last <= batch.last);
+        stream.bytes += (batch.raw_len as usize).max(1);
         stream.closed.push_back(batch);
     }
 
-    /// The other end has acknowledged a stream's rows up to `last`.
-    pub fn handle_ack(&mut self, stream: StreamKey, last: u64) {
-        if let Some(stream) = self.streams.get_mut(&stream) {
-            stream.awaited.take_if(|awaited| *awaited <= last);
-            stream.acked = last;
-        }
+    /// The streams that have rows here, each with about their bytes.
+    pub fn held(&self) -> impl Iterator<Item = (StreamKey, usize)> {
+        self.streams.iter().filter(|(_, it)| !it.is_empty()).map(|(key, it)| (*key, it.bytes))
     }
 
-    /// When [`Queue::poll`] stops waiting, if it waits.
+    /// When [`Queue::poll`] stops waiting for a stream, if it does so.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {
-        let idle = self.idle_since.map(|it| it + IDLE_WAIT_MAX.saturating_sub(self.idle_before));
-        idle.into_iter().chain(self.waiting_since.map(|it| it + STEP_WAIT_MAX)).min()
+        self.waiting_since.map(|since| since + WAIT_MAX.saturating_sub(self.waited))
     }
 
-    /// What to send now. `open` decompresses a batch.
-    pub fn poll(&mut self, now: Millis, open: impl Fn(&Batch) -> Option<Rows>) -> Option<Next> {
+    /// What to send now that the link has room for about so many bytes of rows. `open` decompresses a batch.
+    pub fn poll(
+        &mut self,
+        room: usize,
+        now: Millis,
+        open: impl Fn(&Batch) -> Option<Rows>,
+    ) -> Option<Next> {
         if self.waits(now) {
             return None;
         }
-        let is_alone = self.streams.values().filter(|it| !it.is_empty()).count() == 1;
-        let bytes_max = if is_alone { ALONE_BYTES_MAX } else { OPENED_BYTES_MAX };
-        for stream in self.streams.values_mut().filter(|it| it.opened.is_none()) {
+        let is_alone = self.held().count() == 1;
+        let is_passed_over = |it: &Stream| it.passed_over >= PASSED_OVER_MAX;
+        let is_for_some = self.streams.values().any(is_passed_over);
+        let mut streams = Vec::new();
+        for stream in self.streams.values_mut().filter(|it| !it.is_empty()) {
+            let is_due = !is_for_some || is_passed_over(stream);
+            stream.passed_over = stream.passed_over.saturating_add(1);
+            streams.extend(is_due.then_some(stream));
+        }
+        for stream in streams.iter_mut().filter(|it| it.opened.is_none()) {
             let Some(batch) = stream.closed.pop_front() else { continue };
             let bytes = batch.raw_len as usize;
-            let Some(rows) = (bytes <= bytes_max).then(|| open(&batch)).flatten() else {
-                stream.sent = batch.last;
+            let is_whole =
+                bytes > OPENED_BYTES_MAX || (is_alone && (ALONE_BYTES_MAX..=room).contains(&bytes));
+            stream.opened = (!is_whole).then(|| open(&batch)).flatten();
+            if stream.opened.is_none() {
+                stream.note_sent(bytes);
                 return Some(Next::Batch(batch));
-            };
-            stream.opened = Some((rows, bytes));
-        }
-        // The stream that gives this time sends its whole batch, whatever the clock has done.
-        let followed =
-            self.streams.values().filter(|it| it.awaited.is_some() || !it.closed.is_empty());
-        let upto = followed
-            .filter_map(|it| it.opened.as_ref()?.0.rows.iter().map(|it| it.1.published_at).max())
-            .min();
-        let (mut bundle, mut bytes) = (Vec::new(), 0);
-        for stream in self.streams.values_mut() {
-            let Some((_, most)) = stream.opened else { continue };
-            if bundle.len() < BATCHES_MAX
-                && bytes + most <= TAKEN_BYTES_MAX
-                && let Some((rows, size)) = stream.take(upto)
-            {
-                bundle.push(rows);
-                bytes += size;
             }
         }
+        let (upto, mut room) = (horizon(&streams, room), TAKEN_BYTES_MAX);
+        let taken = streams.iter_mut().filter_map(|it| it.take(upto, &mut room));
+        let bundle = Vec::from_iter(taken.take(BATCHES_MAX));
         (!bundle.is_empty()).then_some(Next::Bundle(bundle))
     }
 
     fn waits(&mut self, now: Millis) -> bool {
-        if self.poll_timeout().is_some_and(|due| due <= now) {
-            self.streams.values_mut().filter(|it| it.is_missing()).for_each(|it| it.awaited = None);
-            (self.idle_since, self.idle_before) = (None, Duration::ZERO);
-        }
-        let streams = || self.streams.values();
-        let waits = streams().any(Stream::is_missing)
-            && streams().map(Stream::bytes).sum::<usize>() >= WAITING_BYTES_MIN;
-        let is_idle = waits && streams().all(|it| it.is_empty() || it.sent <= it.acked);
-        self.idle_before += self.idle_since.map_or(Duration::ZERO, |since| now.since(since));
-        self.idle_since = is_idle.then_some(now);
-        self.waiting_since = waits.then(|| self.waiting_since.unwrap_or(now));
+        self.waited += self.waiting_since.take().map_or(Duration::ZERO, |since| now.since(since));
+        let waits = self.waited < WAIT_MAX
+            && self.streams.values().any(|it| it.awaited.is_some() && it.is_empty())
+            && self.held().map(|(_, bytes)| bytes).sum::<usize>() >= WAITING_BYTES_MIN;
+        self.waiting_since = waits.then_some(now);
         waits
     }
+}
+
+/// The time up to which these streams' opened rows fill `room`, and which none of their later rows precedes.
+fn horizon(streams: &[&mut Stream], room: usize) -> UnixMillis {
+    let mut rows = Vec::new();
+    for stream in streams {
+        let mut before = 0;
+        rows.extend(stream.times().take_while(|(_, size)| {
+            before += size;
+            before - size < room
+        }));
+    }
+    rows.sort_unstable();
+    let mut bytes = 0;
+    let full = rows.iter().find(|(_, size)| {
+        bytes += size;
+        bytes >= room
+    });
+    let followed = streams.iter().filter(|it| it.awaited.is_some() || !it.closed.is_empty());
+    let ends = followed.filter_map(|it| it.times().last());
+    ends.chain(full.copied()).map(|(at, _)| at).min().unwrap_or(UnixMillis(u64::MAX))
 }
 
 #[cfg(test)]
@@ -184,21 +205,25 @@ mod tests {
     use super::super::tests::{key, rows};
     use super::*;
 
+    /// What a row of these tests counts.
+    const ROW: usize = 150;
+
+    type Frame = Vec<(u16, RangeInclusive<u64>)>;
+
     fn give(queue: &mut Queue, stream: u16, range: RangeInclusive<u64>) {
         let batch = rows(stream, range, 1).into_batch(0, |raw| Some(Bytes::copy_from_slice(raw)));
         queue.handle_batch(batch.unwrap());
     }
 
-    /// The streams and ranges of each frame that leaves at this second.
-    fn sent(queue: &mut Queue, second: u64) -> Vec<Vec<(u16, RangeInclusive<u64>)>> {
-        let next = || queue.poll(Millis(second * 1_000), |batch| Rows::of(batch, &batch.bytes));
-        let ranges = |next| match next {
-            Next::Batch(it) => vec![(it.stream.stream, it.first..=it.last)],
-            Next::Bundle(all) => {
-                Vec::from_iter(all.iter().map(|it| (it.head.stream.stream, it.first..=it.last)))
+    /// The streams and ranges of the frame that leaves with room for so many rows.
+    fn next(queue: &mut Queue, rows: usize, millis: u64) -> Frame {
+        match queue.poll(rows * ROW, Millis(millis), |batch| Rows::of(batch, &batch.bytes)) {
+            None => Vec::new(),
+            Some(Next::Batch(it)) => vec![(it.stream.stream, it.first..=it.last)],
+            Some(Next::Bundle(all)) => {
+                all.iter().map(|it| (it.head.stream.stream, it.first..=it.last)).collect()
             }
-        };
-        std::iter::from_fn(next).map(ranges).collect()
+        }
     }
 
     fn with_backlog(streams: u16, next: u64) -> Queue {
@@ -212,46 +237,46 @@ mod tests {
         let mut queue = with_backlog(3, 1);
         give(&mut queue, 0, 1..=2_000);
         give(&mut queue, 2, 1..=3);
-        assert_eq!(sent(&mut queue, 0), [[(0, 1..=2_000), (2, 1..=3)]]);
-        assert_eq!(queue.poll_timeout(), None);
+        assert_eq!(next(&mut queue, 9_000, 0), [(0, 1..=2_000), (2, 1..=3)]);
+        assert_eq!((queue.poll_timeout(), queue.held().count()), (None, 0));
     }
 
     #[test]
-    fn the_streams_of_a_backlog_go_in_step_however_slow_the_link_is() {
+    fn a_stream_that_is_behind_catches_up_and_leaves_the_other_a_share() {
+        let mut queue = with_backlog(2, 1);
+        give(&mut queue, 0, 301..=900);
+        give(&mut queue, 1, 1..=900);
+        let frames = [(); 6].map(|()| next(&mut queue, 100, 0));
+        assert_eq!(frames[..3], [[(1, 1..=100)], [(1, 101..=200)], [(0, 301..=400)]]);
+        assert_eq!(frames[3..], [[(1, 201..=300)], [(1, 301..=400)], [(0, 401..=500)]]);
+        assert_eq!(next(&mut queue, 100, 0), [(1, 401..=500)]);
+        assert_eq!(next(&mut queue, 100, 0), [(0, 501..=550), (1, 501..=550)]);
+    }
+
+    #[test]
+    fn the_streams_of_a_backlog_wait_for_each_other() {
         let mut queue = with_backlog(2, 3_001);
         give(&mut queue, 0, 1..=3_000);
-        assert!(sent(&mut queue, 0).is_empty());
-        for (second, range) in [(1, 1..=1_000), (16, 1_001..=2_000), (31, 2_001..=3_000)] {
+        for (at, range) in [(0, 1..=1_000), (9_000, 1_001..=2_000), (18_000, 2_001..=3_000)] {
+            assert_eq!(next(&mut queue, 9_000, at), []);
             give(&mut queue, 1, range.clone());
-            assert_eq!(sent(&mut queue, second), [[(0, range.clone()), (1, range)]]);
-            assert!(sent(&mut queue, second + 14).is_empty());
+            assert_eq!(next(&mut queue, 9_000, at + 1_000), [(0, range.clone()), (1, range)]);
         }
-        assert_eq!(queue.poll_timeout(), None);
     }
 
     #[test]
-    fn an_absent_sink_is_waited_for_once() {
+    fn slow_and_absent_sinks_delay_the_lake_by_a_few_seconds_in_all() {
         let mut queue = with_backlog(2, 9_001);
-        give(&mut queue, 0, 1..=3_000);
-        assert!(sent(&mut queue, 0).is_empty());
-        assert_eq!(queue.poll_timeout(), Some(Millis(5_000)));
-        assert_eq!(sent(&mut queue, 5), [[(0, 1..=3_000)]]);
-        queue.handle_offer(key(1), 1, 9_001);
-        give(&mut queue, 0, 3_001..=6_000);
-        assert_eq!(sent(&mut queue, 5), [[(0, 3_001..=6_000)]]);
-    }
-
-    #[test]
-    fn a_slow_sink_delays_the_lake_by_a_few_seconds_in_all() {
-        let mut queue = with_backlog(2, 4_001);
         give(&mut queue, 0, 1..=4_000);
-        for round in 0..3 {
-            give(&mut queue, 1, round * 500 + 1..=round * 500 + 500);
-            assert_eq!(sent(&mut queue, round * 2).len(), 1);
-            queue.handle_ack(key(0), round * 500 + 500);
-            assert!(sent(&mut queue, round * 2).is_empty());
-        }
-        assert_eq!(sent(&mut queue, 5), [[(0, 1_501..=4_000)]]);
+        assert_eq!(next(&mut queue, 9_000, 0), []);
+        give(&mut queue, 1, 1..=500);
+        assert_eq!(next(&mut queue, 9_000, 3_000).len(), 2);
+        assert_eq!(next(&mut queue, 9_000, 3_000), []);
+        assert_eq!(queue.poll_timeout(), Some(Millis(5_000)));
+        assert_eq!(next(&mut queue, 9_000, 5_000), [(0, 501..=4_000)]);
+        queue.handle_offer(key(2), 1, 9_001);
+        give(&mut queue, 0, 4_001..=8_000);
+        assert_eq!(next(&mut queue, 9_000, 5_000), [(0, 4_001..=8_000)]);
     }
 
     #[test]
@@ -259,7 +284,6 @@ mod tests {
         let mut queue = with_backlog(2, 3_001);
         give(&mut queue, 0, 1..=3_000);
         queue.handle_offer(key(0), 1, 3_001);
-        assert!(sent(&mut queue, 0).is_empty());
-        assert_eq!(queue.poll_timeout(), None);
+        assert_eq!((next(&mut queue, 9_000, 0), queue.poll_timeout()), (Vec::new(), None));
     }
 }

@@ -13,6 +13,9 @@ use crate::uplink::{StreamKey, WINDOW_BATCHES_MAX};
 /// The longest that good rows wait for the next attempt.
 const RETRY_MAX: Duration = Duration::from_secs(8);
 
+/// A node that has sent a batch within this time may still be sending slices of larger ones, over a slow link.
+const QUIET: Duration = Duration::from_millis(1_500);
+
 impl Receiver {
     /// The sink has stored the commit only up to `marks`, and needs more rows to judge the rest.
     pub fn handle_commit_undecided(&mut self, id: u64, marks: &[(StreamKey, u64)], now: Now) {
@@ -20,7 +23,7 @@ impl Receiver {
         for part in committing.commit.parts {
             let mark = marks.iter().find(|(stream, _)| *stream == part.stream);
             let stored = mark.map_or(0, |(_, last)| *last).clamp(part.after, part.last);
-            self.put_back(part, stored);
+            self.put_back(part, stored, now);
         }
         let held = || self.streams.values().flat_map(|stream| &stream.held);
         self.held_rows = held().map(HeldBatch::rows).sum();
@@ -30,7 +33,7 @@ impl Receiver {
         self.undecided = (self.undecided.0.saturating_add(1), now.mono + wait);
     }
 
-    fn put_back(&mut self, part: Part, stored: u64) {
+    fn put_back(&mut self, part: Part, stored: u64, now: Now) {
         if stored > part.after {
             self.on_mark(part.stream, stored);
         }
@@ -40,6 +43,7 @@ impl Receiver {
         }
         // Small batches fill the node's window, and hide its later rows. It sends them again as one.
         if stream.held.len() >= WINDOW_BATCHES_MAX
+            && now.mono >= stream.received_at + QUIET
             && let Some(at) = stream.held.iter().position(|it| !it.is_full())
         {
             stream.accepted = stream.held[at].after;

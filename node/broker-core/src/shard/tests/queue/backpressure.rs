@@ -151,7 +151,8 @@ fn a_burst_pauses_for_the_window_of_a_fast_subscriber_but_only_briefly() {
     let mut bed = bed(1);
     let config = &mut bed.shards[0].config;
     (config.queue_messages_max, config.queue_bytes_max) = (20_000, 1 << 30);
-    config.inflight_max = 512;
+    (config.inflight_max, config.receive_maximum) = (512, 1_000);
+    config.output_bytes_high = 1 << 20;
     let fast = bed.connect(&v5("fast").persistent());
     bed.send(fast, fast.subscribe(1, want("t", 1)));
     bed.commit_all();
