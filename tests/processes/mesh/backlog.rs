@@ -14,7 +14,7 @@ use crate::time::{Duration, millis, now, pause, until};
 fn a_backlog_that_keeps_growing_raises_an_alarm_and_one_that_shrinks_has_an_end() {
     let site = Site::new();
     // A leaf moves only a few hundred messages at a time to the log of its server.
-    let leaves = |(name, role)| site.mesh_node(name, role, &[]).with(["mesh.topology=leaves"]);
+    let leaves = |(name, role)| site.default_mesh_node(name, role, &[]);
     let mut nodes = [("desk", "regional"), ("unit", "rsu")].map(leaves);
     let addresses = nodes.iter().map(Node::mesh_addr).collect();
     let relay = Relay::new(addresses, &[Ipv4Addr::LOCALHOST.into(); 2], 1);
