@@ -41,8 +41,8 @@ DEMO_ARGS ?=
 BENCH_ARGS ?=
 # More cargo features for `run`, which has delta and etsi, and for `dist` and `cross`, which have none.
 FEATURES ?=
-ROADSIDE_FEATURES := --no-default-features --features "$(strip separate-tools $(FEATURES))"
-ROADSIDE := --profile dist -p verge -p verge-tools --bins $(ROADSIDE_FEATURES)
+ROADSIDE_FEATURES := --no-default-features $(if $(FEATURES),--features "$(FEATURES)")
+ROADSIDE := --profile dist --config 'env.VERGE_BUILD="roadside"' -p verge -p verge-tools --bins $(ROADSIDE_FEATURES)
 DEMO_PACKAGES := -p verge -p verge-cloud -p verge-shared-features --no-default-features \
 	--features "$(strip delta etsi $(if $(findstring --kafka,$(DEMO_ARGS)),kafka) $(FEATURES))"
 PEERS ?= verge,null,floor,mosquitto,nats,rumqttd
@@ -331,7 +331,7 @@ lint: deps ## Format check and lints, also of the builds without optional featur
 	@$(STEP) "CI's copy" 60 tests/deploy/ci_copy.py
 	@$(STEP) "clippy" 0 $(CLIPPY) --workspace --all-targets -- -D warnings
 	@$(STEP) "clippy, make run" 0 $(CLIPPY) $(DEMO_PACKAGES) -- -D warnings
-	@$(STEP) "clippy, roadside" 0 $(CLIPPY) -p verge $(ROADSIDE_FEATURES) -- -D warnings
+	@$(STEP) "clippy, roadside" 0 $(CLIPPY) -p verge --no-default-features -- -D warnings
 
 doc: ## Build the documentation of the crates.
 	$(CARGO) doc $(QUICK) --workspace --no-deps

@@ -62,7 +62,7 @@ stage() {
         "$share"/{man/man1,bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
 
     "$strip" --remove-section=.comment -o "$prefix/bin/$name" "$bin/$name"
-    if [[ "$("${program[@]}" --version)" = *separate-tools* ]]; then
+    if [[ "$("${program[@]}" --version)" = *'roadside build'* ]]; then
         [ -x "$bin/verge-tools" ] || { echo "$bin/verge-tools is missing: run make dist" >&2; exit 2; }
         mkdir -p "$prefix/libexec/verge"
         "$strip" --remove-section=.comment -o "$prefix/libexec/verge/verge-tools" "$bin/verge-tools"

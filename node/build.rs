@@ -27,9 +27,9 @@ fn main() {
     }
     // Cargo caches the path, and a build directory may outlive its checkout.
     let layout = Path::new(&of("OUT_DIR")).join("layout.ld");
-    let script = match of("CARGO_FEATURE_SEPARATE_TOOLS").is_empty() {
-        true => include_str!("layout.ld"),
-        false => include_str!("layout-roadside.ld"),
+    let script = match option_env!("VERGE_BUILD") {
+        Some("roadside") => include_str!("layout-roadside.ld"),
+        _ => include_str!("layout.ld"),
     };
     std::fs::write(&layout, script).expect("the build directory can be written");
     for argument in [FOLD, &format!("-T{}", layout.display())] {

@@ -14,7 +14,7 @@ aarch64-linux-gnu-g++ -x c++ -o "$work/bin/verge" - <<'CPP'
 #include <iostream>
 int main(int count, char **words) {
     std::string command = words[1];
-    if (command == "--version") std::cout << "verge 1.2.3 (features: separate-tools)\n";
+    if (command == "--version") std::cout << "verge 1.2.3 (roadside build)\n";
     if (command == "completions") std::cout << "# " << std::log(count) << "\n";
     if (command == "man") std::ofstream(std::string(words[2]) + "/verge.1") << ".TH verge 1\n";
 }
@@ -33,7 +33,7 @@ dpkg-deb --extract "$package" "$work/root"
 [ -s "$work/root/usr/share/man/man1/verge.1.gz" ] || fail "no man page"
 tar -xzf verge-1.2.3-aarch64-linux.tar.gz -C "$work/root" --strip-components=1
 for program in "$work"/root/{usr/,}{bin/verge,libexec/verge/verge-tools}; do
-    same "$(qemu-aarch64 -L /usr/aarch64-linux-gnu "$program" --version)" "verge 1.2.3 (features: separate-tools)"
+    same "$(qemu-aarch64 -L /usr/aarch64-linux-gnu "$program" --version)" "verge 1.2.3 (roadside build)"
 done
 grep -q '"name": "rustls"' verge-1.2.3.cdx.json || fail "the SBOM lacks rustls"
 refused grep '"name": "ldap3"' verge-1.2.3.cdx.json

@@ -50,7 +50,6 @@ pub const FEATURES: &[(&str, bool)] = &[
     ("postgres", cfg!(feature = "postgres")),
     ("protobuf", cfg!(feature = "protobuf")),
     ("redis", cfg!(feature = "redis")),
-    ("separate-tools", cfg!(feature = "separate-tools")),
     ("signatures", cfg!(feature = "signatures")),
 ];
 

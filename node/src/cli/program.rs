@@ -14,6 +14,12 @@ use super::{
     wait_for,
 };
 
+/// Whether this is the build of `make dist`, which links neither the demo nor the benchmark.
+const IS_ROADSIDE: bool = match option_env!("VERGE_BUILD") {
+    Some(build) => matches!(build.as_bytes(), b"roadside"),
+    None => false,
+};
+
 /// An MQTT broker for connected vehicles that runs alone or as a mesh with session handover.
 #[derive(Debug, Parser)]
 #[command(name = "verge", version, propagate_version = true)]
@@ -88,9 +94,7 @@ fn dispatch(given: Command, give_back: fn()) -> Result<ExitCode, Failure> {
         Command::Backup(args) => ctl::run_backup(args),
         Command::Restore(args) => storage::run_restore(&args),
         Command::Manual(manual) => manual.run(command()),
-        Command::Bench(_) | Command::Demo(_) if cfg!(feature = "separate-tools") => {
-            Err(verge_tools::program::exec())
-        }
+        Command::Bench(_) | Command::Demo(_) if IS_ROADSIDE => Err(verge_tools::program::exec()),
         Command::Bench(args) => bench::run(&args),
         Command::Demo(args) => return Ok(wait_for(demo::run(args))),
         Command::Pub(args) => return Ok(wait_for(client::run_pub(args))),
