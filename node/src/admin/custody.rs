@@ -83,7 +83,8 @@ impl Remainder {
 
     pub(super) fn answer(&self, admin: &Admin) -> HeldAnswer {
         let mesh = admin.mesh.load();
-        let mut peers = BTreeSet::from_iter(mesh.custody.iter().map(|log| mesh.name_of(log.peer)));
+        let of_nodes = mesh.custody.iter().filter(|log| !mesh.is_region(log.peer));
+        let mut peers = BTreeSet::from_iter(of_nodes.map(|log| mesh.name_of(log.peer)));
         if self.view.leaving > 0 {
             // It may hold messages that it has routed to the old place of those sessions.
             let region = mesh.members.iter().find(|it| it.is_self).map(|it| &it.region);

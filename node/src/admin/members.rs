@@ -170,7 +170,7 @@ pub(super) async fn nearest(
 
 /// What this node keeps for others, read from its logs on a thread that serves nobody.
 pub(super) async fn custody(admin: &Admin) -> Custody {
-    let held = Vec::from_iter(admin.mesh.load().all_custody().copied());
+    let held = admin.mesh.load().custody.clone();
     if held.is_empty() {
         return Custody::new();
     }

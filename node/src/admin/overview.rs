@@ -175,7 +175,7 @@ impl Admin {
 
     /// What waits for other nodes, the cloud tier and the rules' destinations.
     pub(super) fn outbound_backlog(&self) -> u64 {
-        let forward: u64 = self.mesh.load().all_custody().map(|held| held.messages).sum();
+        let forward: u64 = self.mesh.load().custody.iter().map(|held| held.messages).sum();
         forward
             + self.rules.backlogs().iter().map(|it| it.rows).sum::<u64>()
             + self.uplink_pending()
@@ -269,7 +269,7 @@ async fn status(admin: &Admin, vehicles_max: usize) -> Result<NodeStatus, ApiErr
         sent,
         dropped,
         queued: counts.held,
-        forward_pending: mesh.all_custody().map(|held| held.messages).sum(),
+        forward_pending: mesh.custody.iter().map(|held| held.messages).sum(),
         outbox_rows: admin.rules.backlogs().iter().map(|backlog| backlog.rows).sum(),
         uplink_pending: admin.uplink_pending(),
         links_up,

@@ -152,10 +152,8 @@ pub struct MeshView {
     pub counters: Counters,
     /// What the links counted.
     pub links: LinkStats,
-    /// What this node keeps for others.
+    /// What this node keeps for other nodes and for regions.
     pub custody: Vec<CustodySnapshot>,
-    /// What it keeps for regions, and has not moved to the log of a node yet.
-    region_custody: Vec<CustodySnapshot>,
     /// Who has second copies of this node's sessions.
     pub buddy: Option<BuddyView>,
 }
@@ -204,8 +202,7 @@ impl MeshView {
             infos.map(|info| (region_key(&info.region), format!("region {}", info.region)));
         let beyond = [(BEYOND, "other regions".to_owned())];
         let names = regions.chain(beyond).chain(names).collect();
-        let (custody, region_custody) = <_>::default();
-        Self { members: views, names, counters, links, custody, region_custody, buddy: None }
+        Self { members: views, names, counters, links, custody: Vec::new(), buddy: None }
     }
 
     /// The same, with what this node keeps for others, whether a link leads there or not.
@@ -226,12 +223,14 @@ impl MeshView {
         if is_leaf {
             self.names.insert(BEYOND, "regional nodes".to_owned());
         }
-        Self { region_custody: logs, ..self }
+        self.custody.extend(logs);
+        self
     }
 
-    /// What this node keeps for other nodes and for regions.
-    pub(crate) fn all_custody(&self) -> impl Iterator<Item = &CustodySnapshot> {
-        self.custody.iter().chain(&self.region_custody)
+    /// Whether a key stands for a region, or for all others.
+    pub(crate) fn is_region(&self, key: NodeKey) -> bool {
+        let mut regions = self.members.iter().filter_map(|member| member.region.as_deref());
+        key == BEYOND || regions.any(|region| region_key(region) == key)
     }
 
     /// A node's name, or its key while the name is not known.
