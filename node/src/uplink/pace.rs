@@ -10,7 +10,8 @@ const PORTION_TIME: Duration = Duration::from_millis(500);
 
 /// Bytes of a portion, before compression.
 const PORTION_BYTES_MIN: usize = 16 << 10;
-const PORTION_BYTES_MAX: usize = 4 << 20;
+const PORTION_BYTES_FIRST: usize = 64 << 10;
+const PORTION_BYTES_MAX: usize = 1_280 << 10;
 
 /// The least time between two looks at a busy link.
 const LOOK_MIN: Duration = Duration::from_millis(5);
@@ -33,7 +34,7 @@ struct Sending {
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { portion_bytes: 4 * PORTION_BYTES_MIN, sending: None }
+        Self { portion_bytes: PORTION_BYTES_FIRST, sending: None }
     }
 }
 
@@ -48,6 +49,11 @@ impl Pace {
 
     /// A portion goes to the link.
     pub(super) fn handle_sent(&mut self, is_full: bool, now: Millis) {
+        if !is_full {
+            // The link may be much slower at the next backlog.
+            self.portion_bytes =
+                self.portion_bytes.min(PORTION_BYTES_FIRST.max(self.portion_bytes / 2));
+        }
         self.sending = Some(Sending { since: now, is_full, end: None, look_at: now });
     }
 
@@ -60,7 +66,7 @@ impl Pace {
             return;
         }
         if sending.is_full {
-            let factor = PORTION_TIME.div_duration_f64(took.max(LOOK_MIN)).clamp(0.5, 4.0);
+            let factor = PORTION_TIME.div_duration_f64(took.max(LOOK_MIN)).min(4.0);
             // Beside a backlog of forwarded messages, the uplink takes as much as they do.
             let others = usize::try_from(queued.end - queued.start).unwrap_or(usize::MAX);
             let bytes = others.max((self.portion_bytes as f64 * factor) as usize);
@@ -93,13 +99,17 @@ mod tests {
 
     #[test]
     fn portions_follow_the_rate_of_the_link() {
-        for (bytes_per_ms, wanted) in [(1, PORTION_BYTES_MIN), (200, 100_000), (90_000, 4 << 20)] {
+        for (bytes_per_ms, wanted) in
+            [(1, PORTION_BYTES_MIN), (200, 100_000), (90_000, PORTION_BYTES_MAX)]
+        {
             let mut pace = Pace::default();
             for _ in 0..9 {
                 pace.handle_sent(true, Millis(0));
                 pace.handle_lane(0..0, Millis((pace.portion_bytes() / bytes_per_ms) as u64));
             }
             assert!(pace.portion_bytes().abs_diff(wanted) < 1_000, "{pace:?}");
+            (0..5).for_each(|_| pace.handle_sent(false, Millis(0)));
+            assert!(pace.portion_bytes() <= PORTION_BYTES_FIRST, "{pace:?}");
         }
     }
 }

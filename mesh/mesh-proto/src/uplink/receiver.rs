@@ -177,8 +177,7 @@ struct Stream {
     resumed_at: Option<u64>,
     /// A batch was refused for want of room.
     starved: bool,
-    /// When its last batch was accepted.
-    received_at: Millis,
+    blocked: undecided::Blocked,
 }
 
 #[derive(Debug)]
@@ -391,7 +390,7 @@ impl Receiver {
             held: VecDeque::new(),
             resumed_at: None,
             starved: false,
-            received_at: Millis(0),
+            blocked: <_>::default(),
         };
         self.streams.insert(key, stream);
         self.outputs.push_back(ReceiverOutput::Load {
@@ -447,7 +446,7 @@ impl Receiver {
         }
         let held = HeldBatch { after: stream.accepted, batch };
         stream.accepted = held.batch.last;
-        (stream.resumed_at, stream.received_at) = (None, now.mono);
+        (stream.resumed_at, stream.blocked.received_at) = (None, now.mono);
         self.held_rows += held.rows();
         self.held_bytes += size;
         stream.held.push_back(held);

@@ -16,10 +16,13 @@ fn an_undecided_commit_is_made_anew_with_later_rows() {
     r.handle_timeout(at(4_000));
     assert_eq!(said(&mut r), ["ack 1", "commit 2: rsu after 1 to 5"]);
     r.handle_commit_undecided(2, &[], at(4_000));
-    assert_eq!(said(&mut r), ["resume 1"], "four small batches fill the window");
-    batch(&mut r, 2, 90, 4_000);
+    assert_eq!(said(&mut r), ["resume 5"], "four small batches fill the window");
     r.handle_timeout(at(6_000));
-    assert_eq!(said(&mut r), ["commit 3: rsu after 1 to 90"]);
+    r.handle_commit_undecided(3, &[], at(6_000));
+    assert_eq!(said(&mut r), ["commit 3: rsu after 1 to 5", "resume 1"], "an earlier release");
+    batch(&mut r, 2, 90, 6_000);
+    r.handle_timeout(at(8_000));
+    assert_eq!(said(&mut r), ["commit 4: rsu after 1 to 90"]);
 }
 
 #[test]

@@ -164,6 +164,12 @@ impl Sender {
         if last >= self.next {
             return self.log_behind(last);
         }
+        if self.state == SenderState::Streaming && self.cursor == last + 1 {
+            // The peer has all and asks for more, so only their bytes still count against the window.
+            let bytes = self.in_flight.iter().map(|(_, bytes)| bytes).sum();
+            self.in_flight =
+                self.in_flight.back().map(|(end, _)| (*end, bytes)).into_iter().collect();
+        }
         self.state = SenderState::Streaming;
         self.cursor = last + 1;
         self.reading = None;
@@ -360,6 +366,18 @@ mod tests {
         s.handle_ack(30, at(4));
         assert_eq!(said(&mut s), ["read 51"]);
         assert_eq!(s.acked(), 30);
+    }
+
+    #[test]
+    fn a_peer_that_has_all_and_asks_for_more_gets_later_rows_and_none_again() {
+        let mut s = streaming(1, 100);
+        (1..=4).for_each(|seq| s.handle_rows(seq, rows(seq, WINDOW_BYTES_MAX / 5 + 1), at(0)));
+        said(&mut s);
+        s.handle_resume(4, at(1));
+        assert_eq!(said(&mut s), ["read 5"]);
+        s.handle_rows(5, rows(5, WINDOW_BYTES_MAX / 5), at(1));
+        s.handle_resume(5, at(2));
+        assert_eq!(said(&mut s), ["batch 5..=5"], "the window of bytes holds");
     }
 
     #[test]

@@ -201,8 +201,6 @@ fn append(history: &mut Vec<u8>, bundle: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use base64::Engine as _;
-    use base64::engine::general_purpose::STANDARD as BASE64;
     use rand::{Rng as _, SeedableRng};
     use verge_mesh_proto::uplink::encode_rows;
     use verge_model::{MessageId, NodeKey, UnixMillis};
@@ -222,7 +220,7 @@ mod tests {
     fn batch(stream: u16, seq: u64, len: usize) -> Bytes {
         let (name, payload) = match stream {
             0 => ("messages", noise(seq, len)),
-            _ => ("sink:s", format!(r#"{{"p":"{}"}}"#, BASE64.encode(noise(seq, len))).into()),
+            _ => ("sink:s", [b"other fields", &noise(seq, len)[..]].concat()),
         };
         let record = OutboxRecord {
             id: MessageId { node: NodeKey(1), incarnation: 1, seq },

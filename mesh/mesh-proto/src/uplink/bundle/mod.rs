@@ -5,7 +5,6 @@
 //! numbers apart, as differences. [`Queue`] decides which rows go together. The driver compresses.
 
 mod queue;
-mod text;
 
 use std::sync::Arc;
 
@@ -15,8 +14,7 @@ use verge_model::{ClientId, Incarnation, MessageId, NodeId, NodeKey, UnixMillis}
 use verge_storage::record::{OutboxRecord, Record as _};
 
 pub use self::queue::{Next, Queue};
-use self::text::Part;
-use super::{BATCH_ROWS_MAX, Batch, SINK_PREFIX, StreamKey, decode_rows, encode_rows};
+use super::{BATCH_ROWS_MAX, Batch, StreamKey, decode_rows, encode_rows};
 
 /// Most bytes of a bundle before compression.
 pub const BUNDLE_BYTES_MAX: usize = 6 << 20;
@@ -77,7 +75,7 @@ struct Text {
     qos: u8,
     client_id: ClientId,
     topic: Arc<str>,
-    payload: Vec<Part>,
+    payload: Bytes,
 }
 
 /// Differences: from the next sequence of the row's batch, and from the row before it in the bundle.
@@ -110,7 +108,6 @@ pub fn encode(batches: &[Rows]) -> Vec<u8> {
         let Some((.., batch)) = firsts.min() else { break };
         let (next, rows) = &mut rests[usize::from(batch)];
         let Some((seq, record)) = rows.split_off_first() else { break };
-        let is_row = batches[usize::from(batch)].head.name.starts_with(SINK_PREFIX);
         let text = Text {
             batch,
             node: record.id.node,
@@ -118,7 +115,7 @@ pub fn encode(batches: &[Rows]) -> Vec<u8> {
             qos: record.qos,
             client_id: record.client_id.clone(),
             topic: Arc::clone(&record.topic),
-            payload: if is_row { text::split_row } else { text::split }(&record.payload),
+            payload: record.payload.clone(),
         };
         let steps = Steps {
             seq: seq - *next,
@@ -147,7 +144,6 @@ pub fn decode(mut bytes: &[u8]) -> Option<Vec<Rows>> {
     for _ in 0..rows {
         let Text { batch, node, incarnation, qos, client_id, topic, payload } = read(&mut bytes)?;
         let (id, published_at) = (MessageId { node, incarnation, seq: 0 }, UnixMillis(0));
-        let payload = text::join(&payload);
         records.push((batch, OutboxRecord { id, published_at, client_id, topic, qos, payload }));
     }
     let mut batches = Vec::new();
@@ -186,7 +182,7 @@ mod tests {
             client_id: "v".into(),
             topic: "a".into(),
             qos: 1,
-            payload: format!("\"\\\"{seq:096}\"").into(),
+            payload: format!("{seq:0100}").into(),
         };
         Rows {
             head: Head { stream: key(stream), origin_id: "u".parse().unwrap(), name },

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use verge_model::Now;
+use verge_model::{Millis, Now};
 
-use super::{COMMIT_RETRY_MIN, HeldBatch, Part, Receiver};
+use super::{COMMIT_RETRY_MIN, HeldBatch, Part, Receiver, Stream};
 use crate::uplink::{StreamKey, WINDOW_BATCHES_MAX};
 
 /// The longest that good rows wait for the next attempt.
@@ -15,6 +15,15 @@ const RETRY_MAX: Duration = Duration::from_secs(8);
 
 /// A node that has sent a batch within this time may still be sending slices of larger ones, over a slow link.
 const QUIET: Duration = Duration::from_millis(1_500);
+
+/// What was tried to get a stream's later rows.
+#[derive(Debug, Default)]
+pub(super) struct Blocked {
+    pub(super) received_at: Millis,
+    /// The last row that it had when it asked for more, and when it asked for its batches again.
+    asked_after: u64,
+    rewound_from: u64,
+}
 
 impl Receiver {
     /// The sink has stored the commit only up to `marks`, and needs more rows to judge the rest.
@@ -41,14 +50,20 @@ impl Receiver {
         for held in part.batches.into_iter().rev().filter(|it| it.batch.last > stored) {
             stream.held.push_front(HeldBatch { after: held.after.max(stored), ..held });
         }
-        // Small batches fill the node's window, and hide its later rows. It sends them again as one.
-        if stream.held.len() >= WINDOW_BATCHES_MAX
-            && now.mono >= stream.received_at + QUIET
-            && let Some(at) = stream.held.iter().position(|it| !it.is_full())
-        {
-            stream.accepted = stream.held[at].after;
-            stream.held.truncate(at);
-            self.resume(part.stream);
+        // Small batches fill the node's window, and hide its later rows.
+        let Stream { held, blocked, accepted, .. } = stream;
+        let is_blocked =
+            held.len() >= WINDOW_BATCHES_MAX && now.mono >= blocked.received_at + QUIET;
+        let Some(small) = held.iter().position(|it| is_blocked && !it.is_full()) else { return };
+        if std::mem::replace(&mut blocked.asked_after, *accepted) == *accepted {
+            // A node of an earlier release makes room only by sending them again, as one.
+            if *accepted <= blocked.rewound_from {
+                blocked.asked_after = 0;
+                return;
+            }
+            blocked.rewound_from = std::mem::replace(accepted, held[small].after);
+            held.truncate(small);
         }
+        self.resume(part.stream);
     }
 }

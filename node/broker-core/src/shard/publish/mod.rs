@@ -135,8 +135,7 @@ impl Shard {
             return is_read;
         }
         let mut known = None;
-        let pressed = publish.qos != QoS::AtMostOnce
-            && (self.shared.router.pressure().is_any() || self.turn.uncommitted.is_any_full());
+        let pressed = publish.qos != QoS::AtMostOnce && self.is_under_pressure();
         if pressed {
             match self.room_for(via, no, publish, now) {
                 Ok(topic) => known = topic,

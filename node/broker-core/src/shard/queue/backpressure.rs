@@ -149,6 +149,14 @@ impl Holds {
 }
 
 impl Shard {
+    /// Whether any PUBLISH may have to wait or be refused.
+    #[inline]
+    pub(in crate::shard) fn is_under_pressure(&self) -> bool {
+        self.shared.router.pressure().is_any()
+            || self.turn.uncommitted.is_any_full()
+            || !self.holds.pacing.is_empty()
+    }
+
     /// The session for which a PUBLISH has to wait, if there is one.
     pub(in crate::shard) fn awaited_by(
         &mut self,
@@ -159,12 +167,7 @@ impl Shard {
     ) -> Option<SessionNo> {
         let pressure = self.shared.router.pressure();
         let owed = publish.qos != QoS::AtMostOnce && topic.rules.class != Class::Safety;
-        let is_calm = || {
-            !pressure.is_any()
-                && !self.turn.uncommitted.is_any_full()
-                && self.holds.pacing.is_empty()
-        };
-        if !owed || is_calm() {
+        if !owed || !self.is_under_pressure() {
             return None;
         }
         let owed = topic.matches.locals.iter().filter(|found| found.qos != QoS::AtMostOnce);
