@@ -245,7 +245,6 @@ impl Shard {
                 Timer::Retained(no) => self.replay_ready(no),
                 Timer::Warnings(no) => self.correct_warnings(no, now),
                 Timer::Slow(no) => self.slow_timeout(no, now),
-                Timer::Paced(no) => super::queue::pacing::end(self, no),
                 Timer::Hoard(no) => self.hoard_timeout(no, now),
                 Timer::Leave => self.leave_timeout(now),
                 Timer::Attend => self.attend_timeout(now),

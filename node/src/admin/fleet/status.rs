@@ -94,7 +94,8 @@ impl Admin {
         let mesh = self.mesh.load();
         let mut cloud = mesh.members.iter().filter(is_cloud).peekable();
         let is_linked = cloud.peek().is_some();
-        let is_indirect = is_linked && cloud.all(|it| it.via.bulk.is_some());
+        let is_indirect =
+            is_linked && cloud.all(|it| it.via.fast.is_some() || it.via.bulk.is_some());
         if uplink > 0 && !is_linked {
             raised.push(Alarm::new(
                 "backlog",

@@ -5,6 +5,7 @@
 //! numbers apart, as differences. [`Queue`] decides which rows go together. The driver compresses.
 
 mod queue;
+mod text;
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use verge_model::{ClientId, Incarnation, MessageId, NodeId, NodeKey, UnixMillis}
 use verge_storage::record::{OutboxRecord, Record as _};
 
 pub use self::queue::{Next, Queue};
+use self::text::Part;
 use super::{BATCH_ROWS_MAX, Batch, StreamKey, decode_rows, encode_rows};
 
 /// Most bytes of a bundle before compression.
@@ -75,7 +77,7 @@ struct Text {
     qos: u8,
     client_id: ClientId,
     topic: Arc<str>,
-    payload: Bytes,
+    payload: Vec<Part>,
 }
 
 /// Differences: from the next sequence of the row's batch, and from the row before it in the bundle.
@@ -115,7 +117,7 @@ pub fn encode(batches: &[Rows]) -> Vec<u8> {
             qos: record.qos,
             client_id: record.client_id.clone(),
             topic: Arc::clone(&record.topic),
-            payload: record.payload.clone(),
+            payload: text::split(&record.payload),
         };
         let steps = Steps {
             seq: seq - *next,
@@ -144,6 +146,7 @@ pub fn decode(mut bytes: &[u8]) -> Option<Vec<Rows>> {
     for _ in 0..rows {
         let Text { batch, node, incarnation, qos, client_id, topic, payload } = read(&mut bytes)?;
         let (id, published_at) = (MessageId { node, incarnation, seq: 0 }, UnixMillis(0));
+        let payload = text::join(&payload);
         records.push((batch, OutboxRecord { id, published_at, client_id, topic, qos, payload }));
     }
     let mut batches = Vec::new();

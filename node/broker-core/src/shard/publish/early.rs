@@ -17,7 +17,6 @@ use verge_mqtt_proto::QoS;
 use crate::planner::Deliveries;
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, Delivery, SessionNo};
-use crate::shard::queue::pacing;
 use crate::shard::turn::Effect;
 use crate::shard::turn::publish_order::Behind;
 
@@ -112,9 +111,6 @@ pub(super) fn hand_out(shard: &mut Shard, publisher: ConnId, deliveries: Deliver
             None if may_go && delivery.qos == QoS::AtMostOnce => shard.turn.mail(to, delivery),
             None if may_go && has_previews => previewed.push((to, delivery)),
             other => {
-                if other == Some(Subscriber::Busy) {
-                    pacing::begin(shard, delivery.session, now);
-                }
                 is_awaited |= other != Some(Subscriber::Offline);
                 later.push((to, delivery));
             }

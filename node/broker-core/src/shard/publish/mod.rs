@@ -135,7 +135,8 @@ impl Shard {
             return is_read;
         }
         let mut known = None;
-        let pressed = publish.qos != QoS::AtMostOnce && self.is_under_pressure();
+        let pressed = publish.qos != QoS::AtMostOnce
+            && (self.shared.router.pressure().is_any() || self.turn.uncommitted.is_any_full());
         if pressed {
             match self.room_for(via, no, publish, now) {
                 Ok(topic) => known = topic,

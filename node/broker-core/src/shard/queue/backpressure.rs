@@ -20,7 +20,6 @@ use crate::meter::Bucket;
 use crate::pressure::Slow;
 use crate::shard::api::{ConnId, Mail, Output, SessionNo, ShardConfig, ShardIndex};
 use crate::shard::queue::overflow::Full;
-use crate::shard::queue::pacing::{self, Pacing};
 use crate::shard::queue::reject::may_reject;
 use crate::shard::{Session, Shard, Timer};
 use crate::shared::NodeShared;
@@ -74,7 +73,6 @@ pub(in crate::shard) struct Holds {
     pub(in crate::shard) rejects: bool,
     /// Messages that may still go to sessions that are awaited, whichever those are.
     spare: Bucket,
-    pub(super) pacing: Pacing,
 }
 
 impl Holds {
@@ -93,7 +91,6 @@ impl Holds {
             expected: BTreeMap::new(),
             redirected: BTreeMap::new(),
             held: BTreeMap::new(),
-            pacing: Pacing::default(),
             full: BTreeMap::new(),
             half_full: BTreeSet::new(),
             started_at: Millis(0),
@@ -141,22 +138,11 @@ impl Holds {
 
     /// Whether everybody keeps up.
     pub(in crate::shard) fn is_clear(&self) -> bool {
-        self.slow.is_empty()
-            && self.full.is_empty()
-            && self.half_full.is_empty()
-            && self.pacing.is_empty()
+        self.slow.is_empty() && self.full.is_empty() && self.half_full.is_empty()
     }
 }
 
 impl Shard {
-    /// Whether any PUBLISH may have to wait or be refused.
-    #[inline]
-    pub(in crate::shard) fn is_under_pressure(&self) -> bool {
-        self.shared.router.pressure().is_any()
-            || self.turn.uncommitted.is_any_full()
-            || !self.holds.pacing.is_empty()
-    }
-
     /// The session for which a PUBLISH has to wait, if there is one.
     pub(in crate::shard) fn awaited_by(
         &mut self,
@@ -167,7 +153,7 @@ impl Shard {
     ) -> Option<SessionNo> {
         let pressure = self.shared.router.pressure();
         let owed = publish.qos != QoS::AtMostOnce && topic.rules.class != Class::Safety;
-        if !owed || !self.is_under_pressure() {
+        if !owed || !(pressure.is_any() || self.turn.uncommitted.is_any_full()) {
             return None;
         }
         let owed = topic.matches.locals.iter().filter(|found| found.qos != QoS::AtMostOnce);
@@ -175,9 +161,7 @@ impl Shard {
         let awaited = pressure.awaited(publisher, sessions.clone()).or_else(|| {
             let may_hold =
                 !self.config.terms.publisher_hold_max.is_zero() && !self.is_slow(publisher);
-            let paces =
-                |no| !self.turn.intake.is_sparse() && self.holds.pacing.pauses(publisher, no);
-            sessions.find(|no| may_hold && (self.turn.uncommitted.is_full(*no) || paces(*no)))
+            sessions.find(|no| may_hold && self.turn.uncommitted.is_full(*no))
         })?;
         let count = self.turn.places_of(publish.payload.len()) as u64;
         let goes_on = self.turn.intake.is_sparse()
@@ -239,7 +223,6 @@ impl Shard {
     /// A session is owed less than before, or its connection is lost.
     pub(in crate::shard) fn note_drained(&mut self, no: SessionNo, now: Now) {
         self.note_room(no);
-        pacing::review(self, no);
         let Some((how, due)) = self.holds.slow.get(&no).copied() else { return };
         let session = self.sessions.get(&no).filter(|session| !session.is_sealed());
         let hoards = |session: &Session| self.hoards(session) && !session.is_durable();

@@ -12,7 +12,6 @@
 //! | `size` | a queue's bound, and its share of memory |
 //! | `expiry` | schedules the removal of expired messages |
 //! | `backpressure` | pauses publishers while a subscriber's queue fills |
-//! | `pacing` | pauses them briefly while a fast subscriber's window is full |
 //! | `slow_consumer` | disconnects slow consumers when memory is full |
 //! | `paging` | keeps only the head of a queue in memory |
 //! | `prefetch` | reads the next page on another thread |
@@ -22,7 +21,6 @@ pub(super) mod backpressure;
 pub(super) mod cleanup;
 pub(super) mod expiry;
 pub(super) mod overflow;
-pub(super) mod pacing;
 pub(super) mod paging;
 pub(super) mod prefetch;
 mod reject;

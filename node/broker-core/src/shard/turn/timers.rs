@@ -24,8 +24,6 @@ pub(in crate::shard) enum Timer {
     Warnings(SessionNo),
     /// A session does not keep up.
     Slow(SessionNo),
-    /// Publishers have paused long enough for a fast subscriber.
-    Paced(SessionNo),
     /// A client is owed more than there is memory for.
     Hoard(SessionNo),
     /// Sessions may leave memory.

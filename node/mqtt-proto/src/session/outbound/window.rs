@@ -22,9 +22,6 @@ const NARROW: u16 = 64;
 /// Within how many milliseconds an acknowledgement is prompt. What is more urgent is held up about as long at most.
 const PROMPT: u64 = 20;
 
-/// A window of this size, by prompt acknowledgements, shows a fast client.
-const FAST: u16 = 512;
-
 /// From so many pending deliveries on, throughput matters more than that delay.
 const BACKLOG: usize = 1_024;
 
@@ -168,20 +165,6 @@ impl Outbound {
     #[must_use]
     pub fn last_progress(&self) -> Option<Millis> {
         self.window.heard_at.map(|at| at.max(self.window.since))
-    }
-
-    /// Whether the client acknowledges over ten thousand messages a second just now.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_fast(&self) -> bool {
-        self.window.limit >= FAST && self.window.target == PROMPT
-    }
-
-    /// Whether nothing waits, and half of the window is free.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_free_window(&self) -> bool {
-        self.queued == 0 && self.outstanding <= self.window.limit / 2
     }
 
     /// Counts a message that is sent.

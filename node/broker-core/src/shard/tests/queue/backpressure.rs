@@ -8,7 +8,6 @@ use verge_mqtt_proto::AckKind;
 use crate::memory::Memory;
 use crate::shard::api::Terms;
 use crate::shard::queue::backpressure::{Holds, RECONNECT};
-use crate::shard::queue::pacing::PAUSE_MAX;
 use crate::shard::queue::slow_consumer::{GROWTH_BYTES_MAX, HOARD_BYTES, SILENCE};
 use crate::shard::tests::bed::{Bed, LIMIT};
 use crate::shard::tests::client::{Client, post, v5, want};
@@ -98,7 +97,9 @@ fn a_subscriber_that_stops_reading_is_given_up_and_then_its_bound_holds() {
     let stopped = subscriber(&mut bed, "stopped", "t");
     let publisher = publisher(&mut bed, "p");
     assert_eq!(publish(&mut bed, publisher, "t", 12), LIMIT / 2);
+    assert!(bed.shards[0].must_keep_up(), "backlogs get no backoff while a publisher waits");
     bed.wait(HOLD);
+    assert!(!bed.shards[0].must_keep_up());
     assert_eq!(acknowledged(&mut bed, publisher), 12 - LIMIT / 2, "everything is read");
     assert_eq!(bed.ledger().dropped.values().sum::<u64>(), 12 - LIMIT as u64);
     assert_eq!(counts(&bed), [1, 1, 1]);
@@ -144,43 +145,6 @@ fn a_quick_subscriber_is_not_given_up_because_its_queue_is_long() {
     }
     bed.wait(HOLD);
     assert_eq!((acknowledged(&mut bed, publisher), counts(&bed)), (10, [1, 1, 0]));
-}
-
-#[test]
-fn a_burst_pauses_for_the_window_of_a_fast_subscriber_but_only_briefly() {
-    let mut bed = bed(1);
-    let config = &mut bed.shards[0].config;
-    (config.queue_messages_max, config.queue_bytes_max) = (20_000, 1 << 30);
-    (config.inflight_max, config.receive_maximum) = (512, 1_000);
-    config.output_bytes_high = 1 << 20;
-    let fast = bed.connect(&v5("fast").persistent());
-    bed.send(fast, fast.subscribe(1, want("t", 1)));
-    bed.commit_all();
-    let [busy, sparse] = ["busy", "sparse"].map(|id| publisher(&mut bed, id));
-    let stored = |bed: &mut Bed, client| {
-        bed.commit_all();
-        acknowledged(bed, client)
-    };
-    let burst = |bed: &mut Bed| {
-        bed.send(busy, (1..=1_000).flat_map(|id| busy.publish(post("t", "m").q1(id))).collect());
-        stored(bed, busy)
-    };
-    assert_eq!(burst(&mut bed), 1_000, "it is not known to be fast");
-    assert_eq!(drain(&mut bed, fast), 1_000);
-
-    assert_eq!(burst(&mut bed), 513);
-    bed.send(sparse, sparse.publish(post("t", "m").q1(1)));
-    assert_eq!(stored(&mut bed, sparse), 1);
-    let early = drain(&mut bed, fast);
-    assert_eq!(stored(&mut bed, busy), 487);
-    assert_eq!(early + drain(&mut bed, fast), 1_001);
-
-    let before_the_pause = burst(&mut bed);
-    assert!(before_the_pause < 1_000);
-    bed.wait(PAUSE_MAX);
-    assert_eq!(before_the_pause + stored(&mut bed, busy), 1_000);
-    assert_eq!(burst(&mut bed), 1_000, "it is fast no longer");
-    assert_eq!(drain(&mut bed, fast), 2_000);
 }
 
 #[test]
