@@ -32,7 +32,7 @@ same "$(dpkg-deb --field "$package" Depends | sed 's/ ([^)]*)//g')" "adduser, li
 dpkg-deb --extract "$package" "$work/root"
 [ -s "$work/root/usr/share/man/man1/verge.1.gz" ] || fail "no man page"
 tar -xzf verge-1.2.3-aarch64-linux.tar.gz -C "$work/root" --strip-components=1
-for program in "$work"/root/{usr/,}{bin/verge,libexec/verge/verge-tools}; do
+for program in "$work/root"/{usr/,}{bin/verge,libexec/verge/verge-tools}; do
     same "$(qemu-aarch64 -L /usr/aarch64-linux-gnu "$program" --version)" "verge 1.2.3 (roadside build)"
 done
 grep -q '"name": "rustls"' verge-1.2.3.cdx.json || fail "the SBOM lacks rustls"

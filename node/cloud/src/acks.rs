@@ -120,7 +120,8 @@ mod tests {
     }
 
     fn sent(acks: &mut Acks) -> Vec<Frame> {
-        std::iter::from_fn(|| acks.poll_frame()).map(|it| Frame::decode(&it.1).unwrap()).collect()
+        let frames = std::iter::from_fn(|| acks.poll_frame());
+        frames.map(|(_, frame)| Frame::decode(&frame).unwrap()).collect()
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The cloud's side: receives the logs of all nodes into one sink.
 
+mod held;
 mod undecided;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -8,10 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use verge_model::{Millis, NodeId, NodeKey, Now};
 
-use super::{
-    BATCH_BYTES_MAX, BATCH_ROWS_MAX, Batch, Frame, HELD_BYTES_MAX, STREAMS_MAX, StreamKey,
-    is_stream_name,
-};
+use self::held::FULL;
+pub use self::held::HeldBatch;
+use super::{Batch, Frame, HELD_BYTES_MAX, STREAMS_MAX, StreamKey, is_stream_name};
 
 /// Most bytes of one batch before compression: a page, and one row of the largest frame.
 pub const BATCH_RAW_BYTES_MAX: u32 = 32 * 1024 * 1024;
@@ -22,8 +22,6 @@ pub const COMMIT_RAW_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Full batches of one stream that make a commit due at once: half of its sender's window, so that
 /// the other half is on its way meanwhile.
 pub const COMMIT_FULL_BATCHES: usize = 2;
-
-const FULL: u64 = BATCH_BYTES_MAX as u64;
 
 /// First wait after a failed commit; doubled with each failure.
 pub const COMMIT_RETRY_MIN: Duration = Duration::from_millis(500);
@@ -50,15 +48,6 @@ impl Default for ReceiverConfig {
             held_bytes_max: HELD_BYTES_MAX,
         }
     }
-}
-
-/// A batch, and where in it the rows that are wanted begin.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeldBatch {
-    /// Rows up to here are held or committed already.
-    pub after: u64,
-    /// The batch.
-    pub batch: Batch,
 }
 
 /// Consecutive rows of one log.
@@ -583,25 +572,6 @@ impl Receiver {
 
     fn refuse(&mut self, from: NodeKey, reason: String) {
         self.outputs.push_back(ReceiverOutput::Refused { from, reason });
-    }
-}
-
-impl HeldBatch {
-    /// Most rows it can hold that are wanted.
-    #[must_use]
-    pub fn rows(&self) -> u64 {
-        self.batch.last - self.after
-    }
-
-    fn is_full(&self) -> bool {
-        self.fullness() == FULL
-    }
-
-    /// Its share of a full batch, up to [`FULL`].
-    fn fullness(&self) -> u64 {
-        let rows = self.batch.last - self.batch.first + 1;
-        let by_rows = rows.saturating_mul(FULL / BATCH_ROWS_MAX as u64);
-        by_rows.max(self.batch.raw_len.into()).min(FULL)
     }
 }
 
