@@ -18,6 +18,7 @@ mod files;
 mod functions;
 mod heal;
 mod heavy;
+mod indirect_uplink;
 mod land;
 mod large;
 mod leaves;

@@ -156,6 +156,13 @@ pub enum HubAction {
     Released(HubOutput),
     /// Put mail into a shard's mailbox.
     Mail(ShardIndex, ToShard),
+    /// An indirect bulk link is established or has ended. A driver sees direct ones by itself.
+    IndirectLink {
+        /// Its far end.
+        peer: NodeKey,
+        /// Which of the two.
+        is_up: bool,
+    },
 }
 
 impl From<HubOutput> for HubAction {

@@ -120,12 +120,15 @@ impl Hub {
 
     /// The next thing for the driver to do, in order.
     pub fn poll_output(&mut self) -> Option<HubOutput> {
-        Some(match self.poll_action()? {
-            HubAction::Released(output) => output,
-            HubAction::Mail(to, mail) => {
-                HubOutput::Mail { to, mail: self.shared.relay.to_shard(to, mail) }
-            }
-        })
+        loop {
+            return Some(match self.poll_action()? {
+                HubAction::Released(output) => output,
+                HubAction::Mail(to, mail) => {
+                    HubOutput::Mail { to, mail: self.shared.relay.to_shard(to, mail) }
+                }
+                HubAction::IndirectLink { .. } => continue,
+            });
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
 use verge_config::sections::LakeSection;
 use verge_lake::commit::{Answer, Request, SinkHandle};
 use verge_lake::tables::Tables;
+use verge_mesh_proto::uplink::credit::Credits;
 use verge_mesh_proto::uplink::{
     DEFAULT_STREAM_NAME, Frame, OFFER_RETRY, Receiver, ReceiverConfig, ReceiverOutput, StreamKey,
     StreamStatus, is_stream_name,
@@ -54,6 +55,7 @@ pub struct Uplinks {
     receiver: Receiver,
     unpackers: BTreeMap<NodeKey, Unpacker>,
     acks: Acks,
+    credits: Credits,
     sink: SinkHandle,
     clock: Clock,
     node: NodeView,
@@ -92,6 +94,7 @@ impl Uplinks {
             receiver,
             unpackers: BTreeMap::new(),
             acks: Acks::default(),
+            credits: Credits::default(),
             sink,
             clock,
             node,
@@ -254,8 +257,7 @@ impl Uplinks {
         match event {
             MemberEvent::Core(output) => self.on_output(*output),
             MemberEvent::Unlinked { peer, kind: LinkKind::Bulk } => {
-                self.unpackers.remove(&peer.key());
-                self.acks.handle_link_down(peer.key());
+                self.on_link_down(peer.key());
                 Ok(())
             }
             // A node that has a new link offers its logs.
@@ -263,9 +265,23 @@ impl Uplinks {
         }
     }
 
+    fn on_link_down(&mut self, node: NodeKey) {
+        self.unpackers.remove(&node);
+        self.acks.handle_link_down(node);
+        self.credits.handle_link_down(node);
+    }
+
     fn on_output(&mut self, output: Output) -> Result<(), UplinksError> {
         match output {
+            Output::Relayed { peer, kind: LinkKind::Bulk, up } => match up {
+                true => self.credits.handle_link_up(peer),
+                false => self.on_link_down(peer),
+            },
             Output::Uplink { from, bytes } => {
+                if let Some(credit) = self.credits.handle_received(from, &bytes) {
+                    // Credit ends with its link.
+                    let _ = self.member.core_mut().send_uplink(from, credit);
+                }
                 match self.unpackers.entry(from).or_default().unpack(bytes) {
                     Ok(frames) => frames.into_iter().for_each(|it| self.on_unpacked(from, it)),
                     Err(error) => tracing::warn!(node = %from, %error, "uplink frame skipped"),
@@ -289,7 +305,7 @@ impl Uplinks {
             Output::LateRoutes(_)
             | Output::RemoteRoutes { .. }
             | Output::RemoteHead { .. }
-            | Output::Relayed { .. }
+            | Output::Relayed { kind: LinkKind::Fast, .. }
             | Output::RegionRoutes { .. }
             | Output::RegionReach { .. }
             | Output::Carry { .. }

@@ -6,6 +6,7 @@
 mod outputs;
 mod send;
 mod store;
+mod uplink;
 mod wake;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,7 +22,7 @@ use verge_broker_core::hub::Hub;
 use verge_broker_core::internal::HubAction;
 use verge_broker_core::shard::api::Ticket;
 use verge_broker_core::shared::NodeShared;
-use verge_mesh::{Lane, LinkEvent, LinkKind, LinkLoop, LinkStats, Links, Wanted};
+use verge_mesh::{LinkEvent, LinkKind, LinkLoop, LinkStats, Links, Wanted};
 use verge_mesh_proto::Addresses;
 use verge_mesh_proto::membership::TWINS;
 use verge_model::{ClientKey, Millis, NodeId, NodeKey, Now, Role};
@@ -40,7 +41,7 @@ use super::view::{MeshView, Seen};
 use crate::mailbox::Piece;
 use crate::mailbox::hub::{Found, HubDone, HubItem, HubPiece};
 use crate::mailbox::shard::Mailboxes;
-use crate::uplink::{RowsRead, Uplink, UplinkOutput};
+use crate::uplink::{RowsRead, Uplink};
 
 /// Link events taken in one turn: what shares one commit.
 const EVENTS_MAX: usize = 256;
@@ -397,13 +398,8 @@ impl Driver {
         tracing::info!(%peer, ?kind, "link established");
         self.links.iter().for_each(|links| leaves::quieten(self.hub.core(), links, key, kind));
         self.view_is_old();
-        let role = self.hub.core().info(key).map(|info| info.role);
-        if kind == LinkKind::Bulk && role == Some(Role::Cloud) {
-            self.uplink.set_principals(key, self.hub.core().knows_principals(key));
-            if self.hub.core().reads_packed(key) {
-                self.uplink.pack_for(key);
-            }
-            self.uplink.handle_link_up(key, now);
+        if kind == LinkKind::Bulk {
+            self.start_uplink(key, now);
         }
     }
 
@@ -417,25 +413,12 @@ impl Driver {
                 match action {
                     HubAction::Released(output) => again |= self.act(output, now),
                     HubAction::Mail(to, mail) => self.to_shards.send(to, mail),
-                }
-            }
-            if let Some(links) = &self.links {
-                self.uplink.watch_links(|peer| links.queued_span(peer, Lane::Bulk), now);
-            }
-            while let Some(output) = self.uplink.poll_output() {
-                again = true;
-                match output {
-                    UplinkOutput::Send { peer, frame } => {
-                        if !self.hub.send_uplink(peer, frame, now) {
-                            self.uplink.handle_link_down(peer);
-                        }
-                    }
-                    UplinkOutput::Trim(batch) => {
-                        let promise = Promise::Buffered;
-                        self.commits.push_back(Commit { ticket: None, batch, promise });
+                    HubAction::IndirectLink { peer, is_up } => {
+                        self.follow_indirect(peer, is_up, now)
                     }
                 }
             }
+            again |= self.drive_uplink(now);
             if !again {
                 break;
             }

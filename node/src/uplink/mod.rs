@@ -24,6 +24,7 @@ use verge_storage::outbox_runs::Runs;
 use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::{Batch, LogKey, Store, StoreError};
 
+pub(crate) use self::packing::Route;
 use self::packing::{Job, Packing, Wanted};
 use self::stream::Stream;
 
@@ -135,9 +136,9 @@ impl Uplink {
     }
 
     /// Packs the batches on the link that is about to be up.
-    pub(crate) fn pack_for(&mut self, peer: NodeKey) {
+    pub(crate) fn pack_for(&mut self, peer: NodeKey, route: Route) {
         self.packing.link_down(peer);
-        self.packing.link_up(peer);
+        self.packing.link_up(peer, route);
     }
 
     /// The bulk link to a node is gone.
@@ -149,6 +150,9 @@ impl Uplink {
 
     /// An uplink frame arrived.
     pub fn handle_frame(&mut self, from: NodeKey, bytes: &Bytes, now: Now) {
+        if self.packing.take_credit(from, bytes) {
+            return;
+        }
         let frame = match Frame::decode(bytes) {
             Ok(frame) => frame,
             Err(error) => return tracing::debug!(%from, %error, "uplink frame skipped"),

@@ -7,10 +7,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
+use verge_mesh_proto::uplink::credit::Credit;
 use verge_model::{Millis, NodeKey};
 use verge_service::mesh::uplink_packing::{Packed, Packer};
 
 use super::pace::Pace;
+
+/// How a link leads to the cloud tier.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Route {
+    Direct,
+    Indirect,
+}
 
 /// Rows of a stream that a peer is to get.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +51,8 @@ struct Link {
     /// Batches that are being read. The others wait for them, and so share their packets.
     reads: usize,
     pace: Pace,
+    /// Of an indirect link.
+    credit: Option<Credit>,
     /// The streams of the last portion, and those that stayed behind.
     unsent: BTreeSet<u16>,
 }
@@ -52,10 +62,19 @@ impl Link {
         self.packer.as_ref().is_some_and(|it| it.held().next().is_some())
     }
 
+    fn credit_bytes(&self) -> usize {
+        self.credit.as_ref().map_or(usize::MAX, Credit::room)
+    }
+
+    /// The bytes of rows that may go now.
+    fn room(&self) -> usize {
+        if self.pace.has_room() { self.pace.portion_bytes().min(self.credit_bytes()) } else { 0 }
+    }
+
     /// A job or a read that is under way wakes the thread anyway.
     fn poll_timeout(&self) -> Option<Millis> {
         let packer = self.packer.as_ref().filter(|_| self.reads == 0 && self.has_rows())?;
-        self.pace.poll_timeout().or_else(|| packer.poll_timeout())
+        self.pace.poll_timeout().or_else(|| packer.poll_timeout().filter(|_| self.room() > 0))
     }
 
     fn poll_read(&mut self) -> Option<Wanted> {
@@ -71,7 +90,7 @@ impl Link {
 
     fn has_work(&self, now: Millis) -> bool {
         let is_due = |packer: &Packer| packer.poll_timeout().is_none_or(|due| due <= now);
-        let may_send = self.has_rows() && self.pace.has_room();
+        let may_send = self.has_rows() && self.room() > 0;
         self.reads == 0
             && self
                 .packer
@@ -99,10 +118,11 @@ impl Job {
 
 impl Packing {
     /// There is a new link to a peer that unpacks.
-    pub(super) fn link_up(&mut self, peer: NodeKey) {
+    pub(super) fn link_up(&mut self, peer: NodeKey, route: Route) {
         self.links_begun += 1;
         let (number, packer) = (self.links_begun, Some(Packer::default()));
-        self.links.insert(peer, Link { number, packer, ..Link::default() });
+        let credit = (route == Route::Indirect).then(Credit::default);
+        self.links.insert(peer, Link { number, packer, credit, ..Link::default() });
     }
 
     pub(super) fn link_down(&mut self, peer: NodeKey) {
@@ -115,6 +135,12 @@ impl Packing {
             Some(link) => link.waiting.push(frame),
             None => self.ready.push_back((peer, frame)),
         }
+    }
+
+    /// Returns false for a frame that gives no credit.
+    pub(super) fn take_credit(&mut self, from: NodeKey, frame: &[u8]) -> bool {
+        let credit = self.links.get_mut(&from).and_then(|link| link.credit.as_mut());
+        credit.is_some_and(|credit| credit.take(frame))
     }
 
     /// It replaces what the stream has wanted before.
@@ -143,8 +169,7 @@ impl Packing {
         now: Millis,
     ) {
         let is_handed = self.ready.is_empty();
-        for (peer, link) in self.links.iter_mut().filter(|(_, it)| is_handed && !it.pace.has_room())
-        {
+        for (peer, link) in self.links.iter_mut().filter(|(_, it)| is_handed && it.room() == 0) {
             link.pace.handle_lane(queued(*peer), now);
             link.unsent.iter().for_each(|stream| is_unsent(*peer, *stream));
         }
@@ -161,7 +186,7 @@ impl Packing {
             link: link.number,
             packer: link.packer.take()?,
             frames: std::mem::take(&mut link.waiting),
-            room: if link.pace.has_room() { link.pace.portion_bytes() } else { 0 },
+            room: link.room(),
             packed: Packed::default(),
         })
     }
@@ -174,6 +199,9 @@ impl Packing {
         }
         link.unsent.extend(packer.held().map(|(key, _)| key.stream));
         link.packer = Some(packer);
+        if let Some(credit) = &mut link.credit {
+            packed.frames.iter().for_each(|frame| credit.spend(frame));
+        }
         self.ready.extend(packed.frames.into_iter().map(|frame| (peer, frame)));
     }
 
@@ -185,6 +213,7 @@ impl Packing {
 
 #[cfg(test)]
 mod tests {
+    use verge_mesh_proto::uplink::credit::Credits;
     use verge_mesh_proto::uplink::{Batch, Frame, StreamKey};
 
     use super::*;
@@ -215,11 +244,11 @@ mod tests {
     #[test]
     fn a_link_has_one_job_at_a_time_and_none_of_an_earlier_link() {
         let mut packing = Packing::default();
-        packing.link_up(PEER);
+        packing.link_up(PEER, Route::Direct);
         packing.push(PEER, "old".into());
         let old = packing.poll_job(NOW).unwrap();
         packing.link_down(PEER);
-        packing.link_up(PEER);
+        packing.link_up(PEER, Route::Direct);
         packing.want(wanted(0));
         assert_eq!(packing.poll_read(), Some(wanted(0)));
         packing.push(PEER, "first".into());
@@ -234,9 +263,22 @@ mod tests {
     }
 
     #[test]
+    fn an_indirect_link_waits_for_credit_without_a_timer() {
+        let (mut packing, mut cloud) = (Packing::default(), Credits::default());
+        packing.link_up(PEER, Route::Indirect);
+        cloud.handle_link_up(PEER);
+        packing.push(PEER, vec![0; 3_000].into());
+        let first = sent(&mut packing).remove(0);
+        packing.push(PEER, batch(0));
+        assert_eq!((sent(&mut packing), packing.poll_timeout()), (vec![], None));
+        assert!(packing.take_credit(PEER, &cloud.handle_received(PEER, &first).unwrap()));
+        assert_eq!(sent(&mut packing), [batch(0)]);
+    }
+
+    #[test]
     fn while_a_link_is_busy_rows_stay_here_and_no_more_of_their_stream_are_read() {
         let mut packing = Packing::default();
-        packing.link_up(PEER);
+        packing.link_up(PEER, Route::Direct);
         [0, 1].into_iter().for_each(|stream| packing.push(PEER, batch(stream)));
         assert_eq!(sent(&mut packing), [batch(0)]);
         packing.want(wanted(1));

@@ -415,6 +415,13 @@ impl MeshCore {
         self.fx.established(node, kind)
     }
 
+    /// The common peer that an established link leads through, if it is indirect.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn via(&self, node: NodeKey, kind: LinkKind) -> Option<NodeKey> {
+        self.fx.via(node, kind)
+    }
+
     /// Whether a frame may take the bulk link instead of the fast one: it acknowledges messages that came there.
     #[doc(hidden)]
     #[must_use]

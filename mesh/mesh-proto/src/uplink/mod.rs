@@ -25,6 +25,8 @@
 
 #[doc(hidden)]
 pub mod bundle;
+#[doc(hidden)]
+pub mod credit;
 pub mod frame;
 pub mod outlets;
 pub mod receiver;

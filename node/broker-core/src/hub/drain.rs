@@ -9,6 +9,7 @@ use verge_model::{Mutation, NodeKey, Now};
 use verge_storage::LogKey;
 
 use super::{Hub, HubOutput};
+use crate::mail::HubAction;
 use crate::shard::api::{Mail, Ticket, WillMail};
 
 impl Hub {
@@ -95,7 +96,9 @@ impl Hub {
                     true => self.linked(peer, now),
                     false => self.unlinked(peer, now),
                 },
-                CoreOutput::Relayed { kind: LinkKind::Bulk, .. } => {}
+                CoreOutput::Relayed { peer, kind: LinkKind::Bulk, up } => {
+                    self.outputs.push_back(HubAction::IndirectLink { peer, is_up: up });
+                }
                 CoreOutput::RegionRoutes { region, added, removed } => {
                     self.promise_routes(&added);
                     self.shared.router.set_region(region, &added, &removed);

@@ -5,9 +5,11 @@
 //!
 //! | file | responsibility |
 //! |---|---|
+//! | `inbox` | the frames that wait during a write |
 //! | `writer` | skips stored rows, and finds those that the sink does not take |
 //! | `task` | the uplink protocol of one sink |
 
+mod inbox;
 mod task;
 mod writer;
 
@@ -31,14 +33,14 @@ use verge_runtime::supervise::supervise;
 use verge_service::admin::metrics::family;
 use verge_sinks::sink::Sink;
 
+use self::inbox::Inbox;
 use self::task::Inputs;
 use self::writer::Writer;
 use crate::leases::{self, Held};
 use crate::replay::Replayers;
 
-/// Frames that wait for one sink, and answers that wait for the mesh. A frame beyond it is dropped,
-/// and its node sends it again.
-const FRAMES_MAX: usize = 256;
+/// Answers that wait for the mesh. Sinks wait beyond it.
+const ANSWERS_MAX: usize = 256;
 
 /// A frame, and the node that it is from or for.
 type Addressed = (NodeKey, Bytes);
@@ -70,7 +72,7 @@ pub struct SinkViews(Arc<Vec<(watch::Receiver<SinkView>, Stall)>>);
 /// The running sinks. Dropping it ends them.
 pub(crate) struct Sinks {
     /// By the name of their streams.
-    inboxes: BTreeMap<String, mpsc::Sender<Addressed>>,
+    inboxes: BTreeMap<String, Inbox>,
     answers: mpsc::Receiver<Addressed>,
     pub(crate) views: SinkViews,
     _tasks: JoinSet<()>,
@@ -85,12 +87,12 @@ impl Sinks {
         clock: Clock,
     ) -> Result<Self, String> {
         let (mut inboxes, mut views, mut tasks) = (BTreeMap::new(), Vec::new(), JoinSet::new());
-        let (answer, answers) = mpsc::channel(FRAMES_MAX);
+        let (answer, answers) = mpsc::channel(ANSWERS_MAX);
         for (index, section) in sections.iter().enumerate() {
             let (name, kind) = (section.name.clone(), section.kind.as_str());
             let (view, reader) = watch::channel(SinkView { name, kind, ..SinkView::default() });
             open(index, section, lake)?;
-            let (inbox, frames) = mpsc::channel(FRAMES_MAX);
+            let (inbox, frames) = inbox::channel();
             let replays = replayers.add(format!("{SINK_PREFIX}{}", section.name));
             let gate = held.gate(&leases::of_sink(&section.name));
             let inputs = Arc::new(Mutex::new(Inputs { frames, replays, gate }));
@@ -131,7 +133,7 @@ impl Sinks {
             Ok(Frame::Resume { .. } | Frame::Ack { .. }) | Err(_) => return false,
         };
         match (self.inboxes.get(&name), name.strip_prefix(SINK_PREFIX)) {
-            (Some(inbox), _) => drop(inbox.try_send((from, bytes.clone()))),
+            (Some(inbox), _) => inbox.put(from, bytes),
             (None, Some(sink)) => {
                 tracing::warn!(node = %from, sink, "no such sink here; its rows wait at the node")
             }

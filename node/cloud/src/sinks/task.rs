@@ -12,6 +12,7 @@ use verge_mesh_proto::uplink::{
 };
 use verge_runtime::clock::Clock;
 
+use super::inbox::Frames;
 use super::writer::{Unstored, Writer};
 use super::{Addressed, SinkView};
 use crate::leases::Gate;
@@ -22,7 +23,7 @@ const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 /// What a task listens to. It outlives a task that panics.
 pub(super) struct Inputs {
-    pub(super) frames: mpsc::Receiver<Addressed>,
+    pub(super) frames: Frames,
     pub(super) replays: mpsc::Receiver<Request>,
     pub(super) gate: Gate,
 }
@@ -118,14 +119,12 @@ impl Task {
         self.receiver.handle_frame(from, &bytes, self.clock.now());
     }
 
-    fn take_all(&mut self, frames: &mut mpsc::Receiver<Addressed>, gate: &mut Gate) {
-        for _ in 0..frames.len() {
-            frames.try_recv().into_iter().for_each(|frame| self.take(frame, gate));
-        }
+    fn take_all(&mut self, frames: &mut Frames, gate: &mut Gate) {
+        frames.drain().for_each(|frame| self.take(frame, gate));
     }
 
     /// Returns with the second commit that is due, so that a backlog delays no replay and no change of the lease.
-    async fn perform(&mut self, frames: &mut mpsc::Receiver<Addressed>, gate: &mut Gate) {
+    async fn perform(&mut self, frames: &mut Frames, gate: &mut Gate) {
         let mut has_committed = false;
         let mut is_down = false;
         while let Some(output) =
@@ -176,12 +175,7 @@ impl Task {
         self.view.send_modify(|view| view.lag = lag);
     }
 
-    async fn commit(
-        &mut self,
-        Commit { id, parts }: Commit,
-        frames: &mut mpsc::Receiver<Addressed>,
-        gate: &mut Gate,
-    ) {
+    async fn commit(&mut self, Commit { id, parts }: Commit, frames: &mut Frames, gate: &mut Gate) {
         let readable = parts.iter().filter_map(|part| {
             let origin = &part.origin_id;
             unpack(part)

@@ -90,20 +90,12 @@ impl Admin {
             .extend(self.shared.storage.trouble().map(|it| Alarm::new("storage", it.to_string())));
         let (backlog, uplink) = (self.outbound_backlog(), self.uplink_pending());
         let is_cloud =
-            |it: &&MemberView| it.linked && it.role.as_deref() == Some(Role::Cloud.as_str());
-        let mesh = self.mesh.load();
-        let mut cloud = mesh.members.iter().filter(is_cloud).peekable();
-        let is_linked = cloud.peek().is_some();
-        let is_indirect =
-            is_linked && cloud.all(|it| it.via.fast.is_some() || it.via.bulk.is_some());
-        if uplink > 0 && !is_linked {
+            |it: &MemberView| it.linked && it.role.as_deref() == Some(Role::Cloud.as_str());
+        if uplink > 0 && !self.mesh.load().members.iter().any(is_cloud) {
             raised.push(Alarm::new(
                 "backlog",
                 format!("{uplink} messages wait for the cloud tier, which is not linked"),
             ));
-        } else if is_indirect && (uplink > 0 || !self.rules.waiting_sinks().is_empty()) {
-            let cause = "rows wait for the cloud tier, and need a direct link to it";
-            raised.push(Alarm::new("backlog", cause.to_owned()));
         } else if backlog > BACKLOG_MAX {
             raised.push(Alarm::new(
                 "backlog",
