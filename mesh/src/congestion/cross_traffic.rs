@@ -97,7 +97,9 @@ impl CrossTraffic {
         }
         self.plan(now);
         self.competition.is_none_or(|Competition { floor, checked_at, .. }| {
-            let suits = (floor..floor * 9 / 4).contains(&took);
+            // A queue of seconds swings with the window of the other traffic, and checking it costs much.
+            let suits =
+                (floor.min((floor * 2 + FLOOR_HIGH * 3 / 2) / 3)..floor * 9 / 4).contains(&took);
             now >= checked_at + floor * if suits { FLOORS_BETWEEN_MAX } else { FLOORS_BETWEEN_MIN }
         })
     }

@@ -8,8 +8,9 @@ pub(super) const WAIT_MAX: Duration = Duration::from_millis(12);
 /// A queue that others hold counts as part of the path up to this length. Beyond it a link competes.
 const FOREIGN_MAX: Duration = Duration::from_millis(40);
 
-/// A queue stands if no packet has passed without it for so long, or for three round trips.
+/// A queue stands if no packet has passed without it for three round trips, within these bounds.
 const STANDING_MIN: Duration = Duration::from_millis(500);
+const STANDING_MAX: Duration = Duration::from_secs(2);
 
 /// The shortest round trip is that of the last one to two of these: routes change.
 const BASE_PERIOD: Duration = Duration::from_secs(60);
@@ -117,7 +118,7 @@ impl Delay {
     }
 
     pub(super) fn has_standing_queue(&self, now: Instant) -> bool {
-        now > self.short_at + STANDING_MIN.max(self.base() * 3)
+        now > self.short_at + (self.base() * 3).clamp(STANDING_MIN, STANDING_MAX)
     }
 }
 

@@ -57,6 +57,14 @@ const WINDOW_MAX: u64 = 64 << 20;
 /// By how much a window grows in a round at most, once it has met its limit. The effect shows a round later.
 const GROWTH_MAX: f64 = 1.5;
 
+/// While competing, a longer round grows the window like several of this length, up to so many. Otherwise it would
+/// take minutes to get a share of a queue that holds seconds.
+const GROWTH_ROUND: Duration = Duration::from_millis(750);
+const GROWTH_ROUNDS_MAX: f64 = 6.0;
+
+/// A window that is not used halves in this time.
+const UNUSED_HALF_LIFE: Duration = Duration::from_secs(2);
+
 /// Acknowledgements of which the quickest says how long a round trip is. Others may have been held back.
 const SAMPLES_MIN: u32 = 4;
 
@@ -102,6 +110,7 @@ impl ControllerFactory for ShortQueues {
             round: Round::new(now),
             counts_from: now,
             cut_at: now,
+            needed_at: now,
             delay: Delay::new(now),
             cross: CrossTraffic::new(self.wall_clock, now),
             ack: Ack::default(),
@@ -136,6 +145,8 @@ struct Window {
     counts_from: Instant,
     /// When it last shrank for a loss. Earlier packets' losses belong to that.
     cut_at: Instant,
+    /// When half of it was last in use, or it last shrank for want of that.
+    needed_at: Instant,
     delay: Delay,
     cross: CrossTraffic,
     ack: Ack,
@@ -250,6 +261,18 @@ impl Window {
         }
     }
 
+    /// A window that is not used says nothing about the path, which may have become much slower (RFC 7661).
+    fn decay(&mut self, used: u64, now: Instant) {
+        let needed = (2 * used).max(2 * self.initial_window());
+        let periods = (now - self.needed_at).div_duration_f64(UNUSED_HALF_LIFE);
+        if needed >= self.bytes {
+            self.needed_at = now;
+        } else if periods >= 1.0 {
+            self.set(needed.max((self.bytes as f64 / periods.exp2()) as u64));
+            (self.open, self.bytes_before, self.needed_at) = (self.bytes, self.bytes, now);
+        }
+    }
+
     /// Grows with each acknowledgement, as the cross traffic does: in a full queue a round takes long.
     fn compete(&mut self, acked: u64) {
         let floor = self.delay.floor();
@@ -257,7 +280,9 @@ impl Window {
         self.is_starting &= waited <= floor * 2 / 5;
         if waited < floor {
             let more = acked / 4 + self.mtu * acked / self.bytes;
-            self.set(self.bytes + if self.is_starting { acked } else { more });
+            let more = if self.is_starting { acked } else { more };
+            let rounds = floor.div_duration_f64(GROWTH_ROUND).clamp(1.0, GROWTH_ROUNDS_MAX);
+            self.set(self.bytes + (more as f64 * rounds) as u64);
         }
     }
 
@@ -303,7 +328,7 @@ impl Window {
             }
             Finding::Floor(_) | Finding::Nothing => {}
         }
-        self.round = Round { is_full: true, ..Round::new(now) };
+        (self.round, self.needed_at) = (Round { is_full: true, ..Round::new(now) }, now);
         (self.counts_from, self.bytes_before) = (now + self.delay.floor() / 2, self.bytes);
     }
 
@@ -365,6 +390,7 @@ impl Controller for Window {
             return finding.into_iter().for_each(|finding| self.take(finding, now));
         }
         let is_used = in_flight + acked >= self.bytes / 2;
+        self.decay(in_flight + acked, now);
         match self.cross.base_before() {
             // If a shorter round trip has been seen since, the cross traffic was there before the link.
             Some(base)

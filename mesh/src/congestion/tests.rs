@@ -16,6 +16,7 @@ const MEGABIT: Path = Path {
     both: false,
     links: 1,
     dialled: 0,
+    idle: 0..0,
     upload: 0..0,
     upload_window: u64::MAX,
     measured: 10_000..20_000,
@@ -97,6 +98,22 @@ fn a_link_gets_a_share_beside_an_upload_and_leaves_it_one() {
     ] {
         assert!((0.25..0.6).contains(&median(&path).used));
     }
+}
+
+#[test]
+fn a_link_gets_a_share_of_a_queue_that_holds_seconds() {
+    let long = Path { upload: 1..100_000, measured: 45_000..100_000, ..MODEM };
+    for (dialled, upload) in [(0, 8_000..100_000), (6_000, 1..100_000)] {
+        let path = Path { rate: Rate::Steady(512), dialled, upload, ..long.clone() };
+        assert!((0.2..0.6).contains(&median(&path).used));
+    }
+}
+
+#[test]
+fn a_backlog_does_not_flood_a_path_that_became_slow_while_the_link_was_idle() {
+    let (rate, idle) = (Rate::Step(20_000, 1_000), 5_000..22_000);
+    let path = Path { rate, idle, measured: 22_000..28_000, ..MODEM };
+    assert!(median(&path).wait_p99 <= ms(300));
 }
 
 #[test]

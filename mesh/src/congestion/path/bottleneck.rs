@@ -6,16 +6,19 @@ use std::time::Duration;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-use super::{RUN, ms};
+use super::ms;
 
 /// Bytes that the link carries in one slot.
 pub(super) const SLOT: usize = 100;
+
+const RUN_MIN: Duration = Duration::from_secs(40);
+const STEP_AT: Duration = Duration::from_secs(20);
 
 /// A link's rate, in kbit/s.
 #[derive(Debug, Clone)]
 pub(in crate::congestion) enum Rate {
     Steady(u64),
-    /// The first rate, and from the middle of the run on the second.
+    /// The first rate, and from [`STEP_AT`] on the second.
     Step(u64, u64),
     /// A radio link: its rate drifts, it sends in bursts, and it stands still for a part of the time.
     Radio {
@@ -25,15 +28,15 @@ pub(in crate::congestion) enum Rate {
 }
 
 impl Rate {
-    /// The times at which the link can carry a slot.
-    pub(super) fn slots(&self, rng: &mut StdRng) -> Vec<Duration> {
+    /// The times at which the link can carry a slot, up to `until` at least.
+    pub(super) fn slots(&self, rng: &mut StdRng, until: Duration) -> Vec<Duration> {
         let (mut slots, mut time, mut credit) = (Vec::new(), Duration::ZERO, 0.0);
         let (mut level, mut drifts_at, mut is_stalled) = (0.5_f64, Duration::ZERO, false);
-        while time < RUN {
+        while time < RUN_MIN.max(until) {
             let (kbit, gap) = match self {
                 Self::Steady(kbit) => (*kbit as f64, Duration::from_micros(100)),
                 Self::Step(first, second) => {
-                    (*if time < RUN / 2 { first } else { second } as f64, ms(1))
+                    (*if time < STEP_AT { first } else { second } as f64, ms(1))
                 }
                 Self::Radio { kbit, stalled } => {
                     if time >= drifts_at {
@@ -77,7 +80,7 @@ impl Bottleneck {
     /// How long a small packet would wait.
     pub(super) fn wait_at(&self, time: Duration) -> Duration {
         let slot = self.tail.max(self.room_until(time)) / SLOT;
-        self.slots.get(slot).unwrap_or(&RUN).saturating_sub(time)
+        self.time_of(slot).saturating_sub(time)
     }
 
     /// Queues a packet, and says when it leaves unless the buffer is full.
@@ -86,7 +89,11 @@ impl Bottleneck {
         let tail = self.tail.max(head) + bytes;
         (tail - head <= self.buffer_bytes).then(|| {
             self.tail = tail;
-            *self.slots.get((tail - 1) / SLOT).unwrap_or(&RUN)
+            self.time_of((tail - 1) / SLOT)
         })
+    }
+
+    fn time_of(&self, slot: usize) -> Duration {
+        self.slots[slot.min(self.slots.len() - 1)]
     }
 }

@@ -84,11 +84,11 @@ impl End {
     }
 
     /// Writes some windows ahead while it is busy, and says how many bytes it could read.
-    pub(super) fn work(&mut self, time: Duration) -> usize {
+    pub(super) fn work(&mut self, time: Duration, is_idle: bool) -> usize {
         let Some(connection) = &mut self.connection else { return 0 };
         connection.handle_timeout(now());
         while connection.poll().is_some() {}
-        if self.busy.contains(&time) && !connection.is_handshaking() {
+        if self.busy.contains(&time) && !is_idle && !connection.is_handshaking() {
             let ahead = 4 * connection.congestion_state().window();
             connection.set_send_window(ahead.clamp(32 << 10, self.ahead_max));
             self.sends = self.sends.or_else(|| connection.streams().open(Dir::Uni));

@@ -18,8 +18,8 @@ use self::bottleneck::Bottleneck;
 pub(super) use self::bottleneck::Rate;
 use self::end::End;
 
-/// How long a run takes.
-const RUN: Duration = Duration::from_secs(40);
+/// How long a run takes at most.
+const RUN: Duration = Duration::from_secs(100);
 
 /// How often the wait in front of the narrowest part is sampled.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(10);
@@ -61,6 +61,8 @@ pub(super) struct Path {
     /// How many links use the path, and when the first one is dialled.
     pub(super) links: usize,
     pub(super) dialled: u64,
+    /// When nobody has anything to send.
+    pub(super) idle: Range<u64>,
     /// When an upload with CUBIC shares it, and the bytes that it has in flight at most.
     pub(super) upload: Range<u64>,
     pub(super) upload_window: u64,
@@ -85,7 +87,7 @@ impl Path {
     /// Runs the links with this congestion control.
     pub(super) fn carry(&self, control: &Control, seed: u8) -> Carried {
         let mut rng = StdRng::seed_from_u64(seed.into());
-        let slots = [(); 2].map(|()| self.rate.slots(&mut rng));
+        let slots = [(); 2].map(|()| self.rate.slots(&mut rng, ms(self.measured.end)));
         self.carry_over(slots, control, seed)
     }
 
@@ -118,7 +120,7 @@ impl Path {
                 if !end.has_begun {
                     continue;
                 }
-                let read = end.work(time);
+                let read = end.work(time, span(&self.idle).contains(&time));
                 if read > 0 && measured.contains(&time) && at < 2 * self.links {
                     stood = stood.max(time - end.read_at.max(measured.start));
                     (end.read, end.read_at) = (end.read + read, time);
