@@ -31,7 +31,8 @@ fn rows_cross_once(topology: &str) {
     let site = Site::new();
     let topology = format!("mesh.topology={topology}");
     let node = |name, role| site.default_mesh_node(name, role, &[]).with([&topology]);
-    let to_sink = rule("a", "SELECT payload FROM 'up'", "{ type = 'sink', name = 'a' }");
+    let to_sink = rule("a", "SELECT payload FROM 'up'", "{ type = 'sink', name = 'a' }")
+        + "[[topics]]\nfilter = 'up'\nscope = 'node'";
     let sink = "[[sinks]]\nname = 'a'\ntype = 'delta'\ntable = 'a'";
     let mut nodes = [
         node("desk", "regional"),
