@@ -12,7 +12,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
 use verge_config::sections::LakeSection;
 use verge_lake::commit::{Answer, Request, SinkHandle};
 use verge_lake::tables::Tables;
-use verge_mesh_proto::uplink::credit::Credits;
+use verge_mesh_proto::uplink::credit::{Credits, Received};
 use verge_mesh_proto::uplink::{
     DEFAULT_STREAM_NAME, Frame, OFFER_RETRY, Receiver, ReceiverConfig, ReceiverOutput, StreamKey,
     StreamStatus, is_stream_name,
@@ -218,6 +218,19 @@ impl Uplinks {
         }
     }
 
+    fn on_uplink(&mut self, from: NodeKey, bytes: Bytes) {
+        let Received { frame, credit } = self.credits.handle_frame(from, bytes);
+        if let Some(credit) = credit {
+            // Credit ends with its link.
+            let _ = self.member.core_mut().send_uplink(from, credit);
+        }
+        let Some(frame) = frame else { return };
+        match self.unpackers.entry(from).or_default().unpack(frame) {
+            Ok(frames) => frames.into_iter().for_each(|it| self.on_unpacked(from, it)),
+            Err(error) => tracing::warn!(node = %from, %error, "uplink frame skipped"),
+        }
+    }
+
     fn on_unpacked(&mut self, from: NodeKey, bytes: Bytes) {
         self.acks.handle_received(from, &bytes);
         if self.open && !self.sinks.as_ref().is_some_and(|sinks| sinks.take(from, &bytes)) {
@@ -277,16 +290,7 @@ impl Uplinks {
                 true => self.credits.handle_link_up(peer),
                 false => self.on_link_down(peer),
             },
-            Output::Uplink { from, bytes } => {
-                if let Some(credit) = self.credits.handle_received(from, &bytes) {
-                    // Credit ends with its link.
-                    let _ = self.member.core_mut().send_uplink(from, credit);
-                }
-                match self.unpackers.entry(from).or_default().unpack(bytes) {
-                    Ok(frames) => frames.into_iter().for_each(|it| self.on_unpacked(from, it)),
-                    Err(error) => tracing::warn!(node = %from, %error, "uplink frame skipped"),
-                }
-            }
+            Output::Uplink { from, bytes } => self.on_uplink(from, bytes),
             Output::Admin { from, bytes } => {
                 if let Some(((inbox, _), info)) =
                     self.admin.as_ref().zip(self.member.core().info(from))

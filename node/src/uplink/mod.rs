@@ -208,6 +208,7 @@ impl Uplink {
 
     /// Looks how far the bulk links have come, once they have been given all frames so far.
     pub(crate) fn watch_links(&mut self, queued: impl Fn(NodeKey) -> Range<u64>, now: Now) {
+        self.now = now.mono;
         let is_unsent = |peer, number| {
             if let Some(Some(stream)) = self.streams.get_mut(&number) {
                 stream.note_unsent(peer, now);
@@ -242,7 +243,7 @@ impl Uplink {
     /// What to do next. Reading begins by itself; its result comes through the receiver.
     pub fn poll_output(&mut self) -> Option<UplinkOutput> {
         loop {
-            if let Some((peer, frame)) = self.packing.poll_frame() {
+            if let Some((peer, frame)) = self.packing.poll_frame(self.now) {
                 return Some(UplinkOutput::Send { peer, frame });
             }
             let mut streams = self.streams.iter_mut();

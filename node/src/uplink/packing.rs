@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
-use verge_mesh_proto::uplink::credit::Credit;
+use verge_mesh_proto::uplink::credit::CreditQueue;
 use verge_model::{Millis, NodeKey};
 use verge_service::mesh::uplink_packing::{Packed, Packer};
 
@@ -51,8 +51,8 @@ struct Link {
     /// Batches that are being read. The others wait for them, and so share their packets.
     reads: usize,
     pace: Pace,
-    /// Of an indirect link.
-    credit: Option<Credit>,
+    /// The packed frames of an indirect link.
+    credit: Option<CreditQueue>,
     /// The streams of the last portion, and those that stayed behind.
     unsent: BTreeSet<u16>,
 }
@@ -62,19 +62,17 @@ impl Link {
         self.packer.as_ref().is_some_and(|it| it.held().next().is_some())
     }
 
-    fn credit_bytes(&self) -> usize {
-        self.credit.as_ref().map_or(usize::MAX, Credit::room)
-    }
-
-    /// The bytes of rows that may go now.
-    fn room(&self) -> usize {
-        if self.pace.has_room() { self.pace.portion_bytes().min(self.credit_bytes()) } else { 0 }
+    fn lacks_credit(&self) -> Option<&CreditQueue> {
+        self.credit.as_ref().filter(|it| !it.is_empty())
     }
 
     /// A job or a read that is under way wakes the thread anyway.
     fn poll_timeout(&self) -> Option<Millis> {
+        if let Some(queue) = self.lacks_credit() {
+            return queue.poll_timeout();
+        }
         let packer = self.packer.as_ref().filter(|_| self.reads == 0 && self.has_rows())?;
-        self.pace.poll_timeout().or_else(|| packer.poll_timeout().filter(|_| self.room() > 0))
+        self.pace.poll_timeout().or_else(|| packer.poll_timeout())
     }
 
     fn poll_read(&mut self) -> Option<Wanted> {
@@ -90,7 +88,7 @@ impl Link {
 
     fn has_work(&self, now: Millis) -> bool {
         let is_due = |packer: &Packer| packer.poll_timeout().is_none_or(|due| due <= now);
-        let may_send = self.has_rows() && self.room() > 0;
+        let may_send = self.has_rows() && self.pace.has_room();
         self.reads == 0
             && self
                 .packer
@@ -121,7 +119,7 @@ impl Packing {
     pub(super) fn link_up(&mut self, peer: NodeKey, route: Route) {
         self.links_begun += 1;
         let (number, packer) = (self.links_begun, Some(Packer::default()));
-        let credit = (route == Route::Indirect).then(Credit::default);
+        let credit = (route == Route::Indirect).then(CreditQueue::default);
         self.links.insert(peer, Link { number, packer, credit, ..Link::default() });
     }
 
@@ -139,8 +137,8 @@ impl Packing {
 
     /// Returns false for a frame that gives no credit.
     pub(super) fn take_credit(&mut self, from: NodeKey, frame: &[u8]) -> bool {
-        let credit = self.links.get_mut(&from).and_then(|link| link.credit.as_mut());
-        credit.is_some_and(|credit| credit.take(frame))
+        let queue = self.links.get_mut(&from).and_then(|link| link.credit.as_mut());
+        queue.is_some_and(|queue| queue.take_credit(frame))
     }
 
     /// It replaces what the stream has wanted before.
@@ -169,8 +167,11 @@ impl Packing {
         now: Millis,
     ) {
         let is_handed = self.ready.is_empty();
-        for (peer, link) in self.links.iter_mut().filter(|(_, it)| is_handed && it.room() == 0) {
-            link.pace.handle_lane(queued(*peer), now);
+        for (peer, link) in self.links.iter_mut().filter(|(_, it)| is_handed && !it.pace.has_room())
+        {
+            if link.lacks_credit().is_none() {
+                link.pace.handle_lane(queued(*peer), now);
+            }
             link.unsent.iter().for_each(|stream| is_unsent(*peer, *stream));
         }
     }
@@ -186,7 +187,7 @@ impl Packing {
             link: link.number,
             packer: link.packer.take()?,
             frames: std::mem::take(&mut link.waiting),
-            room: link.room(),
+            room: if link.pace.has_room() { link.pace.portion_bytes() } else { 0 },
             packed: Packed::default(),
         })
     }
@@ -199,15 +200,18 @@ impl Packing {
         }
         link.unsent.extend(packer.held().map(|(key, _)| key.stream));
         link.packer = Some(packer);
-        if let Some(credit) = &mut link.credit {
-            packed.frames.iter().for_each(|frame| credit.spend(frame));
+        match &mut link.credit {
+            Some(queue) => packed.frames.into_iter().for_each(|frame| queue.push(frame)),
+            None => self.ready.extend(packed.frames.into_iter().map(|frame| (peer, frame))),
         }
-        self.ready.extend(packed.frames.into_iter().map(|frame| (peer, frame)));
     }
 
     /// The next frame to send.
-    pub(super) fn poll_frame(&mut self) -> Option<(NodeKey, Bytes)> {
-        self.ready.pop_front()
+    pub(super) fn poll_frame(&mut self, now: Millis) -> Option<(NodeKey, Bytes)> {
+        self.ready.pop_front().or_else(|| {
+            let mut links = self.links.iter_mut();
+            links.find_map(|(peer, link)| Some((*peer, link.credit.as_mut()?.poll_frame(now)?)))
+        })
     }
 }
 
@@ -238,7 +242,7 @@ mod tests {
         while let Some(job) = packing.poll_job(NOW) {
             packing.handle_done(job.run(NOW), NOW);
         }
-        std::iter::from_fn(|| packing.poll_frame()).map(|(_, frame)| frame).collect()
+        std::iter::from_fn(|| packing.poll_frame(NOW)).map(|(_, frame)| frame).collect()
     }
 
     #[test]
@@ -263,16 +267,19 @@ mod tests {
     }
 
     #[test]
-    fn an_indirect_link_waits_for_credit_without_a_timer() {
+    fn an_indirect_link_is_busy_while_it_lacks_credit() {
         let (mut packing, mut cloud) = (Packing::default(), Credits::default());
         packing.link_up(PEER, Route::Indirect);
         cloud.handle_link_up(PEER);
         packing.push(PEER, vec![0; 3_000].into());
+        [0, 1].into_iter().for_each(|stream| packing.push(PEER, batch(stream)));
         let first = sent(&mut packing).remove(0);
-        packing.push(PEER, batch(0));
-        assert_eq!((sent(&mut packing), packing.poll_timeout()), (vec![], None));
-        assert!(packing.take_credit(PEER, &cloud.handle_received(PEER, &first).unwrap()));
-        assert_eq!(sent(&mut packing), [batch(0)]);
+        packing.watch_links(|_| 0..0, |_, _| (), NOW);
+        assert_eq!((sent(&mut packing), packing.poll_timeout()), (vec![], Some(Millis(5_000))));
+        assert!(packing.take_credit(PEER, &cloud.handle_frame(PEER, first).credit.unwrap()));
+        assert_eq!(sent(&mut packing)[1..], [batch(0)]);
+        packing.watch_links(|_| 0..0, |_, _| (), NOW);
+        assert_eq!(sent(&mut packing), [batch(1)]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::noise::noise;
 use crate::programs::run;
 use crate::rules::{configured, connected, rule};
 use crate::site::Site;
-use crate::time::until;
+use crate::time::{millis, pause, until};
 
 const UNIT: usize = 1;
 const CLOUD: usize = 2;
@@ -47,7 +47,7 @@ fn rows_cross_once(topology: &str) {
         node.args(["--join", &relay.front(0).to_string()]);
         node.start();
     }
-    let [desk, unit, _cloud] = &mut nodes;
+    let [desk, unit, cloud] = &mut nodes;
     let (mut car, mut sent) = (connected(unit, "car"), 0);
     let mut publish = |count| {
         for number in sent..sent + count {
@@ -86,6 +86,15 @@ fn rows_cross_once(topology: &str) {
     desk.kill();
     relay.one_way(0, CLOUD, Way::CLEAR);
     desk.start();
+    arrive(count);
+
+    // The unit runs out of credit, and the cloud tier returns without its link.
+    cloud.signal("STOP");
+    let (given, count) = (carried(UNIT, 0), publish(1_000));
+    until("the credit is used", || carried(UNIT, 0) > given + 100_000);
+    pause(millis(500));
+    cloud.kill();
+    cloud.start();
     arrive(count);
 
     relay.between(UNIT, CLOUD, Way::CLEAR);

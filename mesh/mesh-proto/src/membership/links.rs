@@ -127,9 +127,16 @@ impl Membership {
             }
             match target {
                 Target::Join(addr) => self.dial_join(addr, attempts, now, fx),
+                Target::Member(node, kind)
+                    if self.has_indirect_cloud(node, kind, fx) && !is_rare(attempts) => {}
                 Target::Member(node, kind) => self.dial_member(node, kind, fx),
             }
         }
+    }
+
+    /// Rows lose little on an indirect link, and a unit on a private network would pay for its dials forever.
+    fn has_indirect_cloud(&self, node: NodeKey, kind: LinkKind, fx: &Effects) -> bool {
+        fx.via(node, kind).is_some() && self.info(node).is_some_and(|it| it.role == Role::Cloud)
     }
 
     /// A member is due to be dialled, if it still has to be.
@@ -187,6 +194,11 @@ impl Membership {
     }
 }
 
+/// Whether an attempt is among those with doubling pauses, up to about 45 minutes.
+fn is_rare(attempts: u32) -> bool {
+    attempts.is_power_of_two() || attempts.is_multiple_of(128)
+}
+
 impl Member {
     /// A leaf dials, unless the other node takes no calls.
     fn is_dialled_by(&self, own: &NodeInfo) -> bool {
@@ -196,5 +208,16 @@ impl Member {
     /// Whether it is a roadside unit, or may be.
     pub(super) fn is_one_of_many(&self) -> bool {
         self.info.as_ref().is_none_or(|info| info.role == Role::Rsu)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rare_attempts_never_end() {
+        let rare = Vec::from_iter((0..520).filter(|attempts| is_rare(*attempts)));
+        assert_eq!(rare, [0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 384, 512]);
     }
 }

@@ -32,6 +32,7 @@ pub mod outlets;
 pub mod receiver;
 pub mod rows;
 pub mod sender;
+mod window;
 
 use std::fmt;
 use std::time::Duration;

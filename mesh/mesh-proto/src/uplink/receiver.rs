@@ -404,7 +404,9 @@ impl Receiver {
     fn on_offer(&mut self, key: StreamKey, next: u64) {
         let Some(stream) = self.streams.get_mut(&key) else { return };
         stream.known = stream.known.max(next.saturating_sub(1));
-        if stream.watermark.is_some() {
+        // Its rows would be dropped again. The next commit asks for them.
+        let is_full = stream.starved && self.held_bytes > self.config.held_bytes_max / 2;
+        if stream.watermark.is_some() && !is_full {
             self.answer(key);
         }
     }

@@ -173,6 +173,7 @@ fn security_a_full_receiver_refuses_and_asks_again_when_there_is_room() {
     sized(&mut r, 1, 1, 80);
     sized(&mut r, 2, 2, 80);
     sized(&mut r, 3, 3, 10);
+    r.handle_frame(rsu().key(), &offer(5, "messages", 9), at(0));
     assert_eq!((r.held_bytes(), said(&mut r)), (80, vec![]));
     r.flush(at(1));
     r.handle_committed(1, &[(key(5), 1)], at(2));

@@ -6,9 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use verge_model::{Millis, NodeId, NodeKey, Now};
 
+use super::window::Window;
 use super::{
-    ACK_TIMEOUT, BACKLOG_BATCHES_MAX, BATCH_BYTES_MAX, BATCH_ROWS_MAX, Batch, Frame, OFFER_RETRY,
-    StreamKey, WINDOW_BATCHES_MAX, WINDOW_BYTES_MAX,
+    ACK_TIMEOUT, BACKLOG_BATCHES_MAX, BATCH_ROWS_MAX, Batch, Frame, OFFER_RETRY, StreamKey,
+    WINDOW_BATCHES_MAX,
 };
 
 /// Which log is sent, and under which name.
@@ -112,6 +113,7 @@ pub struct Sender {
     acked: u64,
     /// Ends and sizes of batches sent and not acknowledged, in order.
     in_flight: VecDeque<(u64, usize)>,
+    window: Window,
     reading: Option<u64>,
     deadline: Option<Millis>,
     outputs: VecDeque<SenderOutput>,
@@ -130,6 +132,7 @@ impl Sender {
             cursor: first,
             acked: 0,
             in_flight: VecDeque::new(),
+            window: Window::default(),
             reading: None,
             deadline: None,
             outputs: VecDeque::new(),
@@ -138,6 +141,7 @@ impl Sender {
 
     /// There is a link to the peer. Said again, it stands for a new link.
     pub fn handle_link_up(&mut self, now: Now) {
+        self.window.handle_link_up();
         self.offer(now);
     }
 
@@ -170,6 +174,7 @@ impl Sender {
             self.in_flight =
                 self.in_flight.back().map(|(end, _)| (*end, bytes)).into_iter().collect();
         }
+        self.window.handle_resume(last + 1 < self.cursor);
         self.state = SenderState::Streaming;
         self.cursor = last + 1;
         self.reading = None;
@@ -191,6 +196,7 @@ impl Sender {
         self.cursor = self.cursor.max(last + 1);
         while self.in_flight.front().is_some_and(|(end, _)| *end <= last) {
             self.in_flight.pop_front();
+            self.window.handle_stored();
         }
         match self.state {
             SenderState::Streaming => {
@@ -305,7 +311,7 @@ impl Sender {
         let in_flight_bytes: usize = self.in_flight.iter().map(|(_, bytes)| bytes).sum();
         let has_backlog = self.next.saturating_sub(self.cursor) >= BATCH_ROWS_MAX as u64;
         let batches_max = if has_backlog { BACKLOG_BATCHES_MAX } else { WINDOW_BATCHES_MAX };
-        let room = self.in_flight.len() < batches_max && in_flight_bytes < WINDOW_BYTES_MAX;
+        let room = self.in_flight.len() < batches_max && in_flight_bytes < self.window.bytes();
         let streaming = match self.state {
             SenderState::Streaming => true,
             SenderState::Disconnected | SenderState::AwaitingResume => false,
@@ -318,7 +324,7 @@ impl Sender {
             peer: self.peer,
             from: self.cursor,
             rows_max: BATCH_ROWS_MAX,
-            bytes_max: BATCH_BYTES_MAX,
+            bytes_max: self.window.batch_bytes(),
         });
     }
 
@@ -343,6 +349,7 @@ mod tests {
     use verge_model::UnixMillis;
 
     use super::*;
+    use crate::uplink::WINDOW_BYTES_MAX;
 
     const CLOUD: NodeKey = NodeKey(7);
 
@@ -387,6 +394,16 @@ mod tests {
         assert_eq!(said(&mut s), ["batch 1..=5"]);
         s.handle_ack(5, at(1));
         assert_eq!(said(&mut s), ["read 6"]);
+    }
+
+    #[test]
+    fn a_peer_that_asks_for_rows_again_gets_fewer_at_a_time() {
+        let mut s = streaming(1, 100);
+        s.handle_rows(1, rows(5, WINDOW_BYTES_MAX / 2), at(0));
+        s.handle_resume(0, at(1));
+        said(&mut s);
+        s.handle_rows(1, rows(2, WINDOW_BYTES_MAX / 4), at(1));
+        assert_eq!(said(&mut s), ["batch 1..=2"]);
     }
 
     #[test]

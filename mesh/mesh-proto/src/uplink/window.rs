@@ -1,0 +1,70 @@
+//! How many bytes of a stream may be without an acknowledgement.
+//!
+//! The cloud tier cannot hold the full windows of a whole city. What it has no room for it drops and asks for
+//! again, and that has crossed a metered link in vain. So the window shrinks then, and grows slowly.
+
+use super::{BATCH_BYTES_MAX, WINDOW_BYTES_MAX};
+
+/// The windows of 2,000 nodes then take half of what a receiver holds.
+const WINDOW_BYTES_MIN: usize = 16 << 10;
+
+#[derive(Debug)]
+pub(super) struct Window {
+    bytes: usize,
+    /// What was sent before the first resume of a link was lost with the link before it.
+    has_resumed: bool,
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self { bytes: WINDOW_BYTES_MAX, has_resumed: false }
+    }
+}
+
+impl Window {
+    /// Compressed bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The most bytes of a batch, before compression.
+    pub(super) fn batch_bytes(&self) -> usize {
+        BATCH_BYTES_MAX.min(self.bytes / 2)
+    }
+
+    pub(super) fn handle_link_up(&mut self) {
+        self.has_resumed = false;
+    }
+
+    /// The peer asks for rows, perhaps for some that were sent.
+    pub(super) fn handle_resume(&mut self, were_sent: bool) {
+        if std::mem::replace(&mut self.has_resumed, true) && were_sent {
+            self.bytes = WINDOW_BYTES_MIN.max(self.bytes / 4);
+        }
+    }
+
+    /// A batch is acknowledged.
+    pub(super) fn handle_stored(&mut self) {
+        self.bytes = WINDOW_BYTES_MAX.min(self.bytes + self.bytes / 32);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_shrinks_for_dropped_rows_but_not_for_a_new_link_and_recovers() {
+        let mut window = Window::default();
+        for _ in 0..2 {
+            window.handle_link_up();
+            window.handle_resume(true);
+            window.handle_resume(false);
+        }
+        assert_eq!((window.bytes(), window.batch_bytes()), (WINDOW_BYTES_MAX, BATCH_BYTES_MAX));
+        (0..9).for_each(|_| window.handle_resume(true));
+        assert_eq!((window.bytes(), window.batch_bytes()), (16 << 10, 8 << 10));
+        (0..160).for_each(|_| window.handle_stored());
+        assert_eq!(window.bytes(), WINDOW_BYTES_MAX);
+    }
+}
