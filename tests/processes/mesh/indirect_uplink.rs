@@ -72,7 +72,7 @@ fn rows_cross_once(topology: &str) {
     };
 
     arrive(publish(2_000));
-    let each = usize::try_from(relay.carried(UNIT, 0).bytes).unwrap() / 2_000;
+    let each = relay.carried(UNIT, 0).bytes as usize / 2_000;
     assert!((BYTES * 3 / 4..BYTES * 3 / 2).contains(&each), "{each} bytes");
 
     // The regional node is killed with rows in its queue, and holds no more of them than the unit's credit.
