@@ -18,7 +18,7 @@ use crate::parked::Counted;
 use crate::shard::Shard;
 use crate::shard::api::{SessionNo, ShardIndex};
 use crate::shard::offline::ledger_scan::{self, Counting};
-use crate::shard::offline::load::{queue_before, readable};
+use crate::shard::offline::restored::{queue_before, readable};
 use crate::shard::offline::scan::{EVERY, NEXT_LOAD, NEXT_PAGE, ROWS_AT_ONCE};
 use crate::shard::queue::cleanup::sweep;
 

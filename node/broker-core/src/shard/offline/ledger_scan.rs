@@ -20,7 +20,7 @@ use verge_storage::key::{LANE_OWN, QueueKey};
 use verge_storage::record::{Held, QueueRecord, Record as _};
 
 use crate::shard::api::SessionNo;
-use crate::shard::offline::load::place_of;
+use crate::shard::offline::restored::place_of;
 
 /// Rows read at once, some hundred microseconds' work. A hundred pages a second are a million
 /// messages in less than a minute, for a twentieth of a core.

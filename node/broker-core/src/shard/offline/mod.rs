@@ -9,7 +9,8 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `evict` | removes offline sessions from memory |
-//! | `load` | reads a session back from the store |
+//! | `load` | brings a stored session back into memory |
+//! | `restored` | reads the rows of a session |
 //! | `preload` | reads a long queue in pages before its client is served |
 //! | `queue_summary` | what stays in memory of an evicted session's queue |
 //! | `client_filter` | which clients may have an evicted session |
@@ -25,9 +26,10 @@ mod background;
 mod client_filter;
 pub(super) mod evict;
 pub(super) mod ledger_scan;
-pub(super) mod load;
+mod load;
 pub(super) mod preload;
 pub(super) mod queue_summary;
+pub(super) mod restored;
 mod resync;
 pub(super) mod rewrite;
 pub(super) mod scan;

@@ -26,7 +26,7 @@ use verge_storage::{Family, Key as _, KeyRange, Store, StoreError, StoreRows as 
 use crate::parked::Counted;
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
-use crate::shard::offline::load::{damaged, place_of, queue_before, readable};
+use crate::shard::offline::restored::{damaged, place_of, queue_before, readable};
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::turn::scheduler::MESSAGES_A_TURN;
 

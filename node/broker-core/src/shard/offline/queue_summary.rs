@@ -21,8 +21,8 @@ use crate::ledger::{DropReason, Opened, Settled};
 use crate::parked::Counted;
 use crate::shard::Shard;
 use crate::shard::api::{Delivery, HolderView, SessionNo, ShardIndex};
-use crate::shard::offline::load::readable;
 use crate::shard::offline::preload::Ahead;
+use crate::shard::offline::restored::readable;
 use crate::spread::Spread;
 
 /// Bits below the step to a place.

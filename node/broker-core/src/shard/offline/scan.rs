@@ -20,7 +20,7 @@ use verge_storage::{
 
 use crate::parked::Counted;
 use crate::shard::api::SessionNo;
-use crate::shard::offline::load::readable;
+use crate::shard::offline::restored::readable;
 use crate::shard::turn::deadline::Due;
 use crate::shard::turn::timers::{Timer, Timers};
 use crate::shared::NodeShared;

@@ -28,10 +28,10 @@ use crate::router::Subscriber;
 use crate::router::parts::EXCLUSIVE_PREFIX;
 use crate::shard::Shard;
 use crate::shard::api::{SessionNo, ShardIndex};
-pub use crate::shard::offline::load::RestoredSession;
-use crate::shard::offline::load::{self, damaged, readable};
 use crate::shard::offline::preload::Ahead;
 use crate::shard::offline::queue_summary::Noted;
+pub use crate::shard::offline::restored::RestoredSession;
+use crate::shard::offline::restored::{self, damaged, readable};
 pub use crate::shard::publish::delayed::RestoredDelayed;
 use crate::shared::{LIFE_BITS, NodeShared};
 
@@ -84,7 +84,7 @@ pub fn load_but_routes<S: Store + ?Sized>(
         {
             let ahead = Ahead::none(key.session_no, shared.first_queue_seq());
             let bad = &mut restored.damaged;
-            restored.sessions.push(load::read(
+            restored.sessions.push(restored::read(
                 store,
                 key.session_no,
                 record,

@@ -24,7 +24,7 @@ use crate::parked::Counted;
 use crate::record::subscription_to_entry;
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo};
-use crate::shard::offline::load::{read_subscriptions, readable};
+use crate::shard::offline::restored::{read_subscriptions, readable};
 use crate::shard::session::Session;
 use crate::shard::turn::Effect;
 

@@ -28,9 +28,9 @@ use verge_storage::{Batch, Family, LogKey, Numbering, Op, Store, StoreError, Sto
 use crate::parked::Counted;
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
-use crate::shard::offline::load::{self, readable};
 use crate::shard::offline::preload::Ahead;
 use crate::shard::offline::queue_summary::Noted;
+use crate::shard::offline::restored::{self, readable};
 use crate::shard::replication::forward_index::Wanted;
 use crate::shard::subscribe::nearby;
 use crate::shard::turn::Effect;
@@ -323,7 +323,7 @@ impl Shard {
         let (store, mut bad) = (shared.store(), 0);
         let read = readable(store.session(no.0), &mut bad).and_then(|header| {
             let Some(header) = header.flatten() else { return Ok(None) };
-            load::read(
+            restored::read(
                 store,
                 no.0,
                 header,

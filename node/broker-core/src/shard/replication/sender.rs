@@ -21,7 +21,7 @@ use crate::copies::{self, Elsewhere};
 use crate::debts;
 use crate::parked::Counted;
 use crate::shard::api::{HubMail, Output, SessionNo, ShardIndex, Ticket};
-use crate::shard::offline::load::readable;
+use crate::shard::offline::restored::readable;
 use crate::shard::turn::Effect;
 use crate::shard::{Shard, Timer};
 
