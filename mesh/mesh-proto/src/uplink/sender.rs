@@ -170,7 +170,7 @@ impl Sender {
         }
         if self.state == SenderState::Streaming && self.cursor == last + 1 {
             // The peer has all and asks for more, so only their bytes still count against the window.
-            let bytes = self.in_flight.iter().map(|(_, bytes)| bytes).sum();
+            let bytes = self.in_flight_bytes();
             self.in_flight =
                 self.in_flight.back().map(|(end, _)| (*end, bytes)).into_iter().collect();
         }
@@ -223,6 +223,7 @@ impl Sender {
             self.deadline = Some(now.mono + ACK_TIMEOUT);
         }
         self.in_flight.push_back((rows.last, rows.bytes.len()));
+        self.window.handle_sent(rows.raw_len as usize);
         self.cursor = rows.last + 1;
         self.next = self.next.max(self.cursor);
         let StreamConfig { stream, origin_id, name } = self.config.clone();
@@ -306,12 +307,16 @@ impl Sender {
         self.send(&Frame::Offer { stream, origin_id, name, first, next });
     }
 
+    fn in_flight_bytes(&self) -> usize {
+        self.in_flight.iter().map(|(_, bytes)| bytes).sum()
+    }
+
     /// Asks for rows if there are some and the window has room; one question at a time.
     fn fill(&mut self) {
-        let in_flight_bytes: usize = self.in_flight.iter().map(|(_, bytes)| bytes).sum();
         let has_backlog = self.next.saturating_sub(self.cursor) >= BATCH_ROWS_MAX as u64;
         let batches_max = if has_backlog { BACKLOG_BATCHES_MAX } else { WINDOW_BATCHES_MAX };
-        let room = self.in_flight.len() < batches_max && in_flight_bytes < self.window.bytes();
+        let room =
+            self.in_flight.len() < batches_max && self.in_flight_bytes() < self.window.bytes();
         let streaming = match self.state {
             SenderState::Streaming => true,
             SenderState::Disconnected | SenderState::AwaitingResume => false,
@@ -349,7 +354,7 @@ mod tests {
     use verge_model::UnixMillis;
 
     use super::*;
-    use crate::uplink::WINDOW_BYTES_MAX;
+    use crate::uplink::window::WINDOW_BYTES_FIRST;
 
     const CLOUD: NodeKey = NodeKey(7);
 
@@ -378,11 +383,11 @@ mod tests {
     #[test]
     fn a_peer_that_has_all_and_asks_for_more_gets_later_rows_and_none_again() {
         let mut s = streaming(1, 100);
-        (1..=4).for_each(|seq| s.handle_rows(seq, rows(seq, WINDOW_BYTES_MAX / 5 + 1), at(0)));
+        (1..=4).for_each(|seq| s.handle_rows(seq, rows(seq, WINDOW_BYTES_FIRST / 5 + 1), at(0)));
         said(&mut s);
         s.handle_resume(4, at(1));
         assert_eq!(said(&mut s), ["read 5"]);
-        s.handle_rows(5, rows(5, WINDOW_BYTES_MAX / 5), at(1));
+        s.handle_rows(5, rows(5, WINDOW_BYTES_FIRST / 5), at(1));
         s.handle_resume(5, at(2));
         assert_eq!(said(&mut s), ["batch 5..=5"], "the window of bytes holds");
     }
@@ -390,7 +395,7 @@ mod tests {
     #[test]
     fn a_window_of_bytes_stops_reading_before_four_batches() {
         let mut s = streaming(1, 100);
-        s.handle_rows(1, rows(5, WINDOW_BYTES_MAX), at(0));
+        s.handle_rows(1, rows(5, WINDOW_BYTES_FIRST), at(0));
         assert_eq!(said(&mut s), ["batch 1..=5"]);
         s.handle_ack(5, at(1));
         assert_eq!(said(&mut s), ["read 6"]);
@@ -399,10 +404,10 @@ mod tests {
     #[test]
     fn a_peer_that_asks_for_rows_again_gets_fewer_at_a_time() {
         let mut s = streaming(1, 100);
-        s.handle_rows(1, rows(5, WINDOW_BYTES_MAX / 2), at(0));
+        s.handle_rows(1, rows(5, WINDOW_BYTES_FIRST / 2), at(0));
         s.handle_resume(0, at(1));
         said(&mut s);
-        s.handle_rows(1, rows(2, WINDOW_BYTES_MAX / 4), at(1));
+        s.handle_rows(1, rows(2, WINDOW_BYTES_FIRST / 4), at(1));
         assert_eq!(said(&mut s), ["batch 1..=2"]);
     }
 
