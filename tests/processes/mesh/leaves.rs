@@ -147,6 +147,32 @@ fn a_unit_serves_no_outdated_copy_of_a_value_that_has_grown_beyond_its_room() {
 }
 
 #[test]
+fn unwanted_qos_1_is_counted_at_the_regional_node_and_a_scope_keeps_it_at_its_unit() {
+    let site = Site::new();
+    let r = site.default_mesh_node("r", "regional", &[]).started();
+    let scope = "topics=[{filter='lake/#',scope='node'}]";
+    let unit = site.default_mesh_node("unit", "rsu", &[&r]).with([scope]).started();
+    let (mut car, mut desk) = (client("car", &unit), client("desk", &r));
+    desk.subscribe("wanted", AtLeastOnce);
+    let counted = || r.metric("verge_leaves_unwanted_bytes_total", "");
+    let mut send = |topic| {
+        for topic in [topic, "wanted"] {
+            car.publish(topic, &noise(0, 1_000), AtLeastOnce);
+            car.settle();
+        }
+        desk.next();
+    };
+    until("the unit is a leaf", || {
+        send("other");
+        counted() > 0
+    });
+    let before = counted();
+    send("lake/1");
+    send("other");
+    assert_eq!(counted() - before, 1_000);
+}
+
+#[test]
 fn unwanted_qos_0_stays_at_its_unit_until_another_node_subscribes() {
     let site = Site::new();
     let [_r, a, b, _c] = region(&site, []);

@@ -182,13 +182,17 @@ impl Hub {
     /// Answers a leaf's message, which has been routed to so many recipients.
     pub(super) fn advise(&mut self, leaf: NodeKey, message: &Message, recipients: usize) {
         let Part::Server(server) = &mut self.part else { return };
+        let is_unwanted = recipients == 0 && !message.retain;
+        if is_unwanted {
+            self.shared.leaves.count_unwanted(message.payload.len());
+        }
         if !self.core.is_linked(leaf, LinkKind::Fast) {
             return;
         }
         let (topic, router) = (message.topic.as_str(), &self.shared.router);
         if message.qos != QoS::AtMostOnce {
             server.advisor.note_acknowledged(leaf, topic, |group| router.is_awake(group));
-        } else if recipients == 0 && !message.retain {
+        } else if is_unwanted {
             server.advisor.note_unwanted(leaf, topic);
         }
     }

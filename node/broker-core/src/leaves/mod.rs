@@ -25,7 +25,7 @@ pub(crate) mod receipts;
 mod served;
 mod trailers;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
@@ -39,6 +39,7 @@ pub(crate) use self::names::{Lineage, Served, SessionNames};
 pub(crate) use self::pins::Pins;
 pub(crate) use self::served::drop_served;
 pub(crate) use self::trailers::{Lent, Onward, Upward};
+use crate::ledger::Metric;
 use crate::shared::NodeShared;
 
 /// What a node's threads share of this.
@@ -60,6 +61,8 @@ pub(crate) struct Leaves {
     pub(crate) servers: RwLock<Arc<[NodeKey]>>,
     /// The neighbours to which this leaf has a link.
     pub(crate) neighbours: RwLock<Vec<NodeKey>>,
+    /// The payloads that leaves have sent to this server for no recipient.
+    unwanted_bytes: AtomicU64,
 }
 
 impl Leaves {
@@ -108,6 +111,10 @@ impl Leaves {
         self.is_changing().then(|| *self.detour.read()).flatten()
     }
 
+    pub(crate) fn count_unwanted(&self, bytes: usize) {
+        self.unwanted_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
     /// Whether this unit's messages are routed only later: by its server, or by itself after a change.
     pub(crate) fn routes_later(&self) -> bool {
         self.is_changing() || self.is_leaf()
@@ -127,6 +134,17 @@ impl NodeShared {
     #[doc(hidden)]
     pub fn is_leaf(&self) -> bool {
         self.leaves.is_leaf()
+    }
+
+    /// What leaves have sent to this node for nobody.
+    #[doc(hidden)]
+    pub fn leaves_metric(&self) -> Metric {
+        Metric {
+            name: "leaves_unwanted_bytes_total",
+            help: "Payload bytes that leaves sent to this regional node and no subscriber wanted",
+            labels: Vec::new(),
+            value: self.leaves.unwanted_bytes.load(Ordering::Relaxed),
+        }
     }
 
     pub(crate) fn set_leaf(&self, is_leaf: bool) {
