@@ -4,6 +4,7 @@ mod clients;
 mod extensions;
 mod going;
 mod leaves;
+mod public;
 mod restored;
 mod running;
 mod security;
@@ -61,6 +62,7 @@ use crate::files::FileService;
 use crate::files::server::FileServer;
 use crate::functions::Functions;
 pub use crate::listener::Opening;
+use crate::listener::advertise::{Advertiser, for_handshake};
 use crate::listener::guest::Guests;
 use crate::listener::inner::InnerListener;
 use crate::listener::quic::keys::KeyError;
@@ -188,6 +190,7 @@ impl Node {
         let admin_server = AdminServer::bind(config.admin.listen)?;
         let admin_server = admin_server.secured(&config).map_err(StartError::Access)?;
         let (mut listeners, live) = Listener::bind_all(&config)?;
+        let (admin_server, live) = public::secure(admin_server, live, &config)?;
         let urls: Vec<Arc<str>> = listeners.iter().map(|listener| listener.url().clone()).collect();
         let file_server = FileServer::bind(&config, live.as_ref())
             .map_err(|it| StartError::Access(it.to_string()))?;
@@ -232,6 +235,11 @@ impl Node {
         shared.failed_logins.set_delay_max(config.auth.failure_delay_max.0.0);
         shared.places.set_node_range(config.v2x.node_range_m);
         stored_settings.iter().for_each(|it| shared.apply_queue_setting(it));
+        shared
+            .allow_keep_alive_changes(config.added.session.keep_alive_set_secs_max().unwrap_or(0));
+        if !config.redirects_all_at_shutdown() {
+            shared.redirect_only_steered();
+        }
         let shared = Arc::new(shared);
         let things = things::ThingThread::open(&config, &shared, &stored_settings)?;
         let trusted = (Arc::clone(&security.issuers), Arc::clone(&shared.grants));
@@ -302,6 +310,10 @@ impl Node {
         );
         let (file_host, dead_letters) = (Arc::clone(&files), rules.dead_letters().clone());
         let starts = store::begin_start(&config, &disk);
+        let (names, grant) = (live.as_ref().map(|it| it.names()), shared.grants.get(shared.node));
+        shared
+            .places
+            .set_own_listeners(Advertiser { config: &config, names, grant }.listeners(&urls));
         let mesh = MeshSetup {
             links,
             hub: {
@@ -309,6 +321,8 @@ impl Node {
                 let (admin, issuers) = (admin_server.addr(), Arc::clone(&security.issuers));
                 Box::new(move |bound| {
                     let mut mesh = settings::mesh(&config, &identity, bound, &urls, admin);
+                    mesh.listeners =
+                        for_handshake(&config, &shared.places.own_listeners(), mesh.listeners);
                     if let Some(grant) = shared.grants.get(shared.node) {
                         mesh.listeners.iter_mut().for_each(|url| *url = grant.advertised(url));
                     }
@@ -406,6 +420,7 @@ impl Node {
             listeners
                 .with_fleet(Arc::clone(&fleet), tuned.tuner())
                 .with_mesh(links.clone())
+                .with_hub(mailboxes.hub.clone())
                 .with_files(Arc::clone(&files))
                 .with_admin(Arc::clone(&guard))
                 .with_rules(Arc::clone(&rules)),

@@ -1,12 +1,14 @@
 //! Finds what would keep a node from starting, without binding a port or opening its store.
 
 use verge_config::Config;
+use verge_config::internal::Configuration;
 use verge_service::admin::guard::Rules;
 use verge_service::fleet::unreadable_files;
 use verge_service::mesh::links::identity_anew;
 use verge_service::telemetry::Level;
 
 use crate::access::State;
+use crate::listener::advertise::Advertiser;
 use crate::tls::live::Material;
 
 /// One line for each file or value that cannot be used.
@@ -31,6 +33,17 @@ pub(crate) fn problems(config: &Config) -> Vec<String> {
             lines.push(line);
         }
     }
+    lines
+}
+
+/// The same, and what would keep vehicles from being sent to the node.
+pub(crate) fn problems_and_advice(config: &Configuration) -> Vec<String> {
+    let material = config.uses_tls().then(|| Material::load(&config.tls));
+    let names = material.iter().flatten().next().map(Material::names);
+    let mut lines = problems(config);
+    // `problems` reads the certificate only for a listener.
+    lines.extend(material.and_then(line).filter(|_| lines.is_empty()));
+    lines.extend(Advertiser { config, names, grant: None }.problems());
     lines
 }
 

@@ -26,8 +26,11 @@ use verge_service::fleet::{Cause, Fleet};
 use verge_service::mesh::links::{IdentitySetupError, identity_anew};
 
 use crate::files::FileService;
+use crate::listener::advertise::Advertiser;
 use crate::listener::{Doorman, ListenError, Listener, Opening};
+use crate::mailbox::hub::HubMailbox;
 use crate::tls::live::{Live, Material};
+use verge_broker_core::internal::ToHub;
 
 /// Listeners that wait for their shard's thread to serve them; far more than a node has.
 pub(crate) const OPENINGS_MAX: usize = 256;
@@ -103,6 +106,10 @@ struct State {
     /// The SQL rules, which are read again too.
     rules: Option<Arc<crate::rules::Rules>>,
     tuner: Option<Tuner>,
+    /// Told when the listeners' addresses change.
+    hub: Option<HubMailbox>,
+    /// Why clients cannot be sent to some listeners.
+    address_problems: Vec<String>,
     /// The shard that gets the next listener.
     next: usize,
 }
@@ -142,6 +149,8 @@ impl Listeners {
             guard: None,
             rules: None,
             tuner: None,
+            hub: None,
+            address_problems: Vec::new(),
             next: 0,
         };
         for listener in opened {
@@ -176,6 +185,17 @@ impl Listeners {
         Self { fleet: Some(fleet), ..self }
     }
 
+    pub(crate) fn with_hub(self, hub: HubMailbox) -> Self {
+        self.state.lock().hub = Some(hub);
+        self.state.lock().advertise(&self.doors);
+        self
+    }
+
+    /// Why clients cannot be sent to some listeners.
+    pub(crate) fn address_problems(&self) -> Vec<String> {
+        self.state.lock().address_problems.clone()
+    }
+
     /// Missing only where a program assembles a node from its parts.
     pub(crate) fn fleet(&self) -> Option<&Arc<Fleet>> {
         self.fleet.as_ref()
@@ -188,7 +208,8 @@ impl Listeners {
 
     /// Reads the certificates of one section again, and nothing else.
     pub(crate) fn reload_certificates(&self, section: &str) -> Result<(), Cause> {
-        let State { config, links, live, guard, .. } = &*self.state.lock();
+        let mut state = self.state.lock();
+        let State { config, links, live, guard, .. } = &*state;
         match (section, links, live, guard) {
             ("mesh", Some(links), ..) => {
                 identity_anew(&config.mesh, &config.node.id)?
@@ -198,6 +219,7 @@ impl Listeners {
             ("tls", _, Some(live), _) => {
                 live.replace(Material::load(&config.tls)?);
                 self.doors.doorman.access.publish();
+                state.advertise(&self.doors);
             }
             ("admin", .., Some(guard)) => guard.reload_certificate(&config.admin.access)?,
             _ => {}
@@ -329,9 +351,30 @@ impl State {
         self.serving.push(Serving { listener, stop });
     }
 
+    /// Tells the mesh where clients reach the listeners now.
+    fn advertise(&mut self, doors: &Doors) {
+        let (Some(hub), shared) = (&self.hub, &doors.doorman.shared) else { return };
+        let mut left = Vec::from_iter(self.serving.iter().map(|one| &one.listener));
+        let bound = self.config.listeners.iter().map_while(|section| {
+            let place = left.iter().position(|it| *it.asked() == section.url.0)?;
+            Some(Arc::clone(left.remove(place).url()))
+        });
+        let (names, grant) =
+            (self.live.as_ref().map(|it| it.names()), shared.grants.get(shared.node));
+        let advertiser = Advertiser { config: &self.config, names, grant };
+        if shared.places.set_own_listeners(advertiser.listeners(&Vec::from_iter(bound))) {
+            hub.send(ToHub::Advertise);
+        }
+        let problems = advertiser.problems();
+        let new = problems.iter().filter(|it| !self.address_problems.contains(it));
+        new.for_each(|problem| tracing::warn!("{problem}"));
+        self.address_problems = problems;
+    }
+
     fn listener_expiries(&self) -> Vec<Expiry> {
         let has_tls = self.serving.iter().any(|one| one.listener.asked().scheme.has_tls())
-            || self.config.files.tls;
+            || self.config.files.tls
+            || self.config.is_public_tls_of_listeners();
         self.live.as_deref().filter(|_| has_tls).map(Live::expiries).unwrap_or_default()
     }
 
@@ -444,6 +487,7 @@ impl State {
         }
         expiry::warn(&self.listener_expiries());
         self.config = next;
+        self.advertise(doors);
         Ok(done)
     }
 }

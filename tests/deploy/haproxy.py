@@ -24,6 +24,7 @@ class Haproxy(Site):
         self.front, self.back, self.health = free_port(), free_port(), free_port()
         self.mesh = free_port(socket.SOCK_DGRAM)
         self.admin = {node: free_port() for node in NODES}
+        self.own_port = {node: free_port() for node in NODES}
         self.secret = self.write_secret("deploy.secret")
         self.car = self.issue("clients", "client", "car-17")
         self.stolen = self.issue("clients", "client", "car-18")
@@ -56,6 +57,7 @@ class Haproxy(Site):
             "192.0.2.1:8884": f"{host}:{self.back}",
             "192.0.2.1:9090": f"{host}:{self.health}",
             'listen = "192.0.2.1:': f'listen = "{host}:',
+            ":8901": f":{self.own_port[node]}",
             ":7883": f":{self.mesh}",
             ":18083": f":{self.admin[node]}",
             "192.0.2.": "127.0.2.",
@@ -79,6 +81,8 @@ class Haproxy(Site):
             "/etc/haproxy/client-": "clients/",
             "/etc/haproxy/node-": "nodes/",
             ":8883": f":{self.front}",
+            ":8901": f":{self.own_port[NODES[0]]}",
+            ":8902": f":{self.own_port[NODES[1]]}",
             ":8884": f":{self.back}",
             "port 9090": f"port {self.health}",
             "192.0.2.": "127.0.2.",
@@ -109,12 +113,12 @@ class Haproxy(Site):
         row = next(dict(zip(head, row)) for row in rows if row[:2] == ["nodes", node])
         return row["status"], row["check_status"]
 
-    def connect(self, certificate):
+    def connect(self, certificate, port=None):
         """Connects through HAProxy from the address CLIENT. Returns the socket and the CONNACK."""
         context = ssl.create_default_context(cafile=self.dir / "front/ca.pem")
         if certificate:
             context.load_cert_chain(*certificate)
-        plain = socket.create_connection((PROXY, self.front), DEADLINE_SECONDS, (CLIENT, 0))
+        plain = socket.create_connection((PROXY, port or self.front), DEADLINE_SECONDS, (CLIENT, 0))
         client = self.enterContext(context.wrap_socket(plain, server_hostname="broker.example.com"))
         client.sendall(CONNECT)
         return client, client.recv(4)
@@ -153,6 +157,11 @@ class Haproxy(Site):
         self.assertEqual(node.wait(DEADLINE_SECONDS), 0)
         self.until(f"{first} is down", lambda: self.health_of(first)[0] == "DOWN")
         self.assertEqual(self.connect(self.car)[1], SESSION_PRESENT)
+
+    def test_each_node_has_a_port_of_its_own(self):
+        for node in NODES:
+            self.connect(self.car, self.own_port[node])
+            self.assertEqual([it["client"] for it in self.items(node, "clients")], ["car-17/car"])
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs the examples of docs/develop/vehicles.md against real nodes on loopback. Needs Maven and JDK 17 or later.
+# Runs stock clients, and the examples of docs/develop/vehicles.md, against real nodes on loopback.
+# Needs Maven, JDK 17 or later, npm, and on PATH mosquitto_sub and haproxy.
 #
 # Usage: tests/vehicles/run.sh BIN_DIR BUILD_DIR [OPTION...]
 #
@@ -13,6 +14,7 @@ here="$(realpath "$(dirname "$0")")"
 examples="$here/../../docs/examples"
 venv="$(realpath -m "$2")/vehicles-venv"
 JAR_DIR="$(realpath -m "$2")/vehicles-jars"
+NPM_DIR="$("$here/../dashboard/packages.sh" "$(realpath -m "$2")")"
 BIN_DIR="$(realpath "$1")"
 shift 2
 
@@ -28,5 +30,11 @@ if ! cmp -s "$examples/pom.xml" "$JAR_DIR/pom.xml"; then
     cp "$examples/pom.xml" "$JAR_DIR/"
 fi
 
-export BIN_DIR JAR_DIR PYTHONPATH="$here/../interop"
-exec "$venv/bin/python" -B -m unittest discover --verbose --start-directory "$here" "$@"
+export BIN_DIR JAR_DIR NPM_DIR PYTHONPATH="$here/../interop"
+unittest=("$venv/bin/python" -B -m unittest discover --verbose --start-directory "$here")
+[ $# -eq 0 ] || exec "${unittest[@]}" "$@"
+# The tests mostly wait, so three files run at a time. Each prints its output when it ends.
+# shellcheck disable=SC2016
+find "$here" -maxdepth 1 -name 'test_*.py' -printf '%f\n' | sort |
+    xargs --max-procs 3 --max-args 1 bash -c 'out="$("$@" 2>&1)"; status=$?; echo "$out"; exit $status' \
+        bash "${unittest[@]}" --pattern

@@ -25,6 +25,7 @@ pub mod copies;
 pub mod counters;
 mod custody;
 mod debts;
+mod departure;
 pub mod doubt;
 pub mod drops;
 pub mod extension;
@@ -32,6 +33,7 @@ mod full_routes;
 pub mod hub;
 #[doc(hidden)]
 pub mod internal;
+mod keep_alive;
 pub mod late;
 mod leaves;
 pub mod ledger;

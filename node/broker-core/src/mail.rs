@@ -11,6 +11,7 @@ use verge_model::NodeKey;
 
 use crate::full_routes::Marker;
 use crate::hub::{Hub, HubOutput};
+use crate::keep_alive::{Bulk, KeepAliveMail, ReturnPath};
 use crate::shard::Preview;
 use crate::shard::api::{Command, HubMail, Mail, Output, SessionNo, ShardConfig, ShardIndex};
 use crate::things::Requester;
@@ -42,6 +43,10 @@ pub enum ToShard {
     Answer(Requester, Box<verge_things::Answer>),
     /// A command of the operator. The closure is told whether there was something to change.
     Command(Box<Command>, Box<dyn FnOnce(bool) + Send>),
+    /// Change the Keep Alive of these clients.
+    KeepAlives(ReturnPath, std::sync::Arc<Bulk>),
+    /// The operator changes that of one. The closure is told the seconds that it has then.
+    KeepAlive(verge_model::ClientKey, u16, Box<dyn FnOnce(Option<u16>) + Send>),
     /// Reloaded limits, for the shard and for its driver.
     Configure(Box<ShardConfig>, OutputLimits),
 }
@@ -65,6 +70,8 @@ impl ToShard {
             | Self::Things(_)
             | Self::Answer(..)
             | Self::Command(..)
+            | Self::KeepAlives(..)
+            | Self::KeepAlive(..)
             | Self::Configure(..) => 1,
         }
     }
@@ -122,6 +129,14 @@ pub enum ToHub {
     WantSettings(Vec<String>),
     /// `mesh.topology` has been reloaded.
     Topology(verge_mesh_proto::internal::Stance),
+    /// This node's listeners have changed.
+    Advertise,
+    /// A client needs a new circle beyond this unit's range.
+    Coverage,
+    /// Asks this leaf's server for the nodes around a position.
+    Locate(verge_model::Point),
+    /// About changes of the Keep Alive.
+    KeepAlive(KeepAliveMail),
     /// A question of another thread.
     Inspect(Box<dyn FnOnce(&Hub) + Send>),
 }

@@ -4,9 +4,13 @@
 //! PUBLISH, the last position its client gave that way, and the position of the node it was
 //! published at. Otherwise it has none.
 
+pub(crate) mod advertised;
+pub(crate) mod coverage;
+pub(crate) mod destinations;
 mod nearby;
 mod next;
 mod strangers;
+pub(crate) mod surroundings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,10 +22,11 @@ pub use verge_model::wire::POSITION;
 use verge_model::{Circle, NodeKey, Point};
 use verge_mqtt_proto::message::Message;
 
+use self::destinations::Destination;
 pub use self::nearby::NODE_RANGE_M;
 use self::nearby::Nearby;
-pub(crate) use self::next::ANY_LISTENER;
 pub use self::next::Next;
+pub(crate) use self::next::Target;
 
 /// Where a node is.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -36,7 +41,15 @@ pub struct Place {
 
 /// Where this node and those it knows are. Read for messages that a scope asks about only.
 #[derive(Debug, Default)]
-pub struct Places(RwLock<Arc<Known>>, RwLock<Arc<BTreeSet<NodeKey>>>, Nearby, strangers::Strangers);
+pub struct Places {
+    known: RwLock<Arc<Known>>,
+    forgotten: RwLock<Arc<BTreeSet<NodeKey>>>,
+    nearby: Nearby,
+    strangers: strangers::Strangers,
+    coverage: coverage::Coverage,
+    destinations: destinations::Destinations,
+    surroundings: surroundings::Surroundings,
+}
 
 #[derive(Debug, Clone, Default)]
 struct Known {
@@ -47,34 +60,43 @@ struct Known {
 impl Places {
     /// Replaces what is known of nodes, this one among them.
     pub fn set(&self, own: NodeKey, nodes: BTreeMap<NodeKey, Place>) {
-        *self.0.write() = Arc::new(Known { own: Some(own), nodes });
+        let others = nodes.iter().filter(|(node, _)| **node != own);
+        self.set_destinations(
+            others.filter_map(|(node, place)| Destination::of_place(*node, place)),
+        );
+        self.set_places(own, nodes);
+    }
+
+    /// The same, without a word on which of them take clients.
+    pub(crate) fn set_places(&self, own: NodeKey, nodes: BTreeMap<NodeKey, Place>) {
+        *self.known.write() = Arc::new(Known { own: Some(own), nodes });
     }
 
     pub(crate) fn set_one(&self, node: NodeKey, place: Place) {
-        if self.0.read().nodes.get(&node) != Some(&place) {
-            Arc::make_mut(&mut self.0.write()).nodes.insert(node, place);
+        if self.known.read().nodes.get(&node) != Some(&place) {
+            Arc::make_mut(&mut self.known.write()).nodes.insert(node, place);
         }
     }
 
     /// Replaces the nodes that will not come back.
     pub fn set_forgotten(&self, nodes: BTreeSet<NodeKey>) {
-        *self.1.write() = Arc::new(nodes);
+        *self.forgotten.write() = Arc::new(nodes);
     }
 
     /// Whether a node will not come back, as an operator said.
     #[must_use]
     pub fn is_forgotten(&self, node: NodeKey) -> bool {
-        self.1.read().contains(&node)
+        self.forgotten.read().contains(&node)
     }
 
     /// Whether a node is of this node's region. One that is not known is of another, except at a leaf.
     #[must_use]
     pub fn in_region(&self, node: NodeKey) -> bool {
-        let known = self.0.read();
+        let known = self.known.read();
         known.own == Some(node) || {
             let region = |node| known.nodes.get(&node).map(|place: &Place| &place.region);
             region(node).map_or_else(
-                || self.strangers().is_near(node),
+                || self.strangers.is_near(node),
                 |of| known.own.and_then(region) == Some(of),
             )
         }
@@ -83,14 +105,14 @@ impl Places {
     /// Whether a node is known to be of another region.
     #[must_use]
     pub fn is_abroad(&self, node: NodeKey) -> bool {
-        let is_known = self.0.read().nodes.contains_key(&node);
-        (is_known || self.strangers().are_placed()) && !self.in_region(node)
+        let is_known = self.known.read().nodes.contains_key(&node);
+        (is_known || self.strangers.are_placed()) && !self.in_region(node)
     }
 
     /// Whether two nodes are of one region.
     #[must_use]
     pub fn are_together(&self, one: NodeKey, other: NodeKey) -> bool {
-        let known = self.0.read();
+        let known = self.known.read();
         let region = |node| known.nodes.get(&node).map(|place: &Place| &place.region);
         region(one).is_some_and(|of| region(other) == Some(of))
     }
@@ -98,7 +120,7 @@ impl Places {
     /// Whether a node of another region stands within a circle.
     #[must_use]
     pub fn is_any_beyond(&self, circle: &Circle) -> bool {
-        let known = self.0.read();
+        let known = self.known.read();
         let own = known.own.and_then(|own| known.nodes.get(&own)).map(|place| &place.region);
         let mut others = known.nodes.values().filter(|place| Some(&place.region) != own);
         others.any(|place| place.position.is_some_and(|place| circle.holds(place)))
@@ -107,7 +129,12 @@ impl Places {
     /// Where a node stands.
     #[must_use]
     pub fn position_of(&self, node: NodeKey) -> Option<Point> {
-        self.0.read().nodes.get(&node)?.position
+        self.known.read().nodes.get(&node)?.position
+    }
+
+    pub(crate) fn own_position(&self) -> Option<Point> {
+        let known = self.known.read();
+        known.nodes.get(&known.own?)?.position
     }
 
     /// Where a message was published; `client` is where its client last was.

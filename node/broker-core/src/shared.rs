@@ -110,6 +110,8 @@ pub struct NodeShared {
     /// Sessions that came from other nodes.
     pub arrivals: Arrivals,
     pub(crate) leaves: crate::leaves::Leaves,
+    pub(crate) keep_alives: crate::keep_alive::KeepAlives,
+    pub(crate) departure: crate::departure::Departure,
     /// Routes that came late.
     pub late: Notices,
     /// Where second copies of its sessions go.
@@ -185,6 +187,8 @@ impl NodeShared {
             wills: PublishedWills::default(),
             arrivals: Arrivals::default(),
             leaves: <_>::default(),
+            keep_alives: <_>::default(),
+            departure: <_>::default(),
             late: Notices::default(),
             copies: Copies::default(),
             storage: Arc::default(),

@@ -130,6 +130,8 @@ impl App {
         let (admin_listener, admin) = admin::bind(config.admin.listen).await?;
         let server = admin_listener.into_std().and_then(AdminServer::of);
         let server = server.map_err(|e| format!("admin address {admin}: {e}"))?.secured(&config)?;
+        let server =
+            if config.added.admin.public_tls { server.with_public_tls(None) } else { server };
 
         let node = NodeView::of(&core_config.info(), lake.to_string());
         let mut core = MeshCore::new(core_config, restored, clock.now(), rand::random());

@@ -1,15 +1,25 @@
 //! The keys that are newer than the released [`Config`], which gains no field.
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use verge_model::Role;
 
 use crate::topology::{AddedAuth, AddedMesh, AddedRetained};
+use crate::vehicles::{self, AddedAdmin, AddedListener, AddedSession, AddedShutdown};
 use crate::{Config, ConfigError};
 
 /// One field for each section, with a struct of its added keys. A released section may appear here too.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Added {
+    /// One for each of `[[listeners]]`, or none if all have their defaults.
+    pub(crate) listeners: Vec<AddedListener>,
+    /// `[session]`
+    pub session: AddedSession,
+    /// `[admin]`
+    pub admin: AddedAdmin,
+    /// `[shutdown]`
+    pub shutdown: AddedShutdown,
     /// `[auth]`
     pub auth: AddedAuth,
     /// `[retained]`
@@ -30,6 +40,10 @@ pub(crate) struct Example {
 impl Added {
     pub(crate) fn defaults(_role: Role) -> Self {
         Self {
+            listeners: Vec::new(),
+            session: <_>::default(),
+            admin: <_>::default(),
+            shutdown: <_>::default(),
             auth: <_>::default(),
             retained: <_>::default(),
             mesh: <_>::default(),
@@ -44,7 +58,33 @@ impl Added {
         if self.queue.example_max == 0 {
             return crate::check::wrong("queue.example_max = 0: at least 1".to_owned());
         }
+        vehicles::check_listeners(&self.listeners, released)?;
+        self.session.check()?;
+        self.admin.check(released)?;
         self.retained.check()?;
         self.mesh.check(released)
+    }
+}
+
+/// The added keys of an entry of a released list, with their defaults filled in. `None` if it has none.
+pub(crate) fn of_entry(list: &str, entry: &Value) -> Option<Result<Value, serde_json::Error>> {
+    match list {
+        "listeners" => Some(AddedListener::deserialize(entry).and_then(serde_json::to_value)),
+        _ => None,
+    }
+}
+
+/// Removes the added keys from an entry of a list.
+pub(crate) fn strip(list: &str, entry: &mut Value) {
+    let added = of_entry(list, &json!({})).and_then(Result::ok).unwrap_or_default();
+    if let Some((fields, added)) = entry.as_object_mut().zip(added.as_object()) {
+        fields.retain(|name, _| !added.contains_key(name));
+    }
+}
+
+/// Gives an entry these keys too.
+pub(crate) fn join(entry: &mut Value, added: Value) {
+    if let (Some(fields), Value::Object(added)) = (entry.as_object_mut(), added) {
+        fields.extend(added);
     }
 }

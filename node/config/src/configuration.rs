@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 use verge_model::Role;
 
-use crate::added::Added;
+use crate::added::{self, Added};
 use crate::load::{at_mut, keys};
+use crate::sections::ListenerSection;
+use crate::vehicles::{self, AddedListener, Redirect};
 use crate::{Config, Source};
 
 /// It dereferences to its released keys.
@@ -23,11 +25,48 @@ pub struct Configuration {
 }
 
 impl Configuration {
+    /// Each of `[[listeners]]` with its added keys.
+    pub fn client_listeners(&self) -> impl Iterator<Item = (&ListenerSection, AddedListener)> {
+        let added =
+            self.added.listeners.iter().cloned().chain(std::iter::repeat_with(<_>::default));
+        self.config.listeners.iter().zip(added)
+    }
+
+    /// Whether anything uses the certificate of `[tls]`.
+    #[must_use]
+    pub fn uses_tls(&self) -> bool {
+        self.config.uses_tls() || self.is_public_tls_of_listeners()
+    }
+
+    /// Whether `admin.public_listen` has the certificate of `[tls]`.
+    #[must_use]
+    pub fn is_public_tls_of_listeners(&self) -> bool {
+        self.added.admin.public_tls && vehicles::has_listener_certificate(&self.config)
+    }
+
+    /// Whether the node, when it stops, tells all clients so.
+    #[must_use]
+    pub fn redirects_all_at_shutdown(&self) -> bool {
+        match self.added.shutdown.redirect {
+            Redirect::Auto => self.config.shutdown.server_reference.is_some(),
+            Redirect::Steered => false,
+            Redirect::All => true,
+        }
+    }
+
     /// All keys by section, as a file has them.
     pub(crate) fn tree(&self) -> Value {
         let (mut tree, mut added) = (tree_of(&self.config), tree_of(&self.added));
         for key in keys(&added) {
-            *at_mut(&mut tree, &key) = at_mut(&mut added, &key).take();
+            let (value, place) = (at_mut(&mut added, &key).take(), at_mut(&mut tree, &key));
+            match (added::of_entry(&key, &json!({})), place) {
+                (Some(Ok(defaults)), Value::Array(entries)) => {
+                    for (index, entry) in entries.iter_mut().enumerate() {
+                        added::join(entry, value.get(index).unwrap_or(&defaults).clone());
+                    }
+                }
+                (_, place) => *place = value,
+            }
         }
         tree
     }
@@ -40,6 +79,12 @@ impl Configuration {
         // The released types refuse keys that they do not know.
         if let Some(sections) = tree.as_object_mut() {
             for key in keys(&tree_of(&Added::defaults(Role::Rsu))) {
+                if let Some(Value::Array(entries)) = sections.get_mut(&key)
+                    && added::of_entry(&key, &json!({})).is_some()
+                {
+                    entries.iter_mut().for_each(|entry| added::strip(&key, entry));
+                    continue;
+                }
                 let (section, name) = key.split_once('.').unwrap_or((&key, ""));
                 let fields = sections.get_mut(section).and_then(Value::as_object_mut);
                 if fields.is_none_or(|fields| fields.remove(name).is_some() && fields.is_empty()) {

@@ -78,7 +78,7 @@ impl FromStr for Endpoint {
 
 /// Underscores are allowed because Compose puts them in container names. A numeric last label
 /// marks a mistyped IP address.
-fn is_host_name(host: &str) -> bool {
+pub(crate) fn is_host_name(host: &str) -> bool {
     let host = host.strip_suffix('.').unwrap_or(host);
     let is_label = |label: &str| {
         (1..=LABEL_BYTES_MAX).contains(&label.len())

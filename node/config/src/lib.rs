@@ -37,6 +37,7 @@ pub mod things;
 mod topology;
 mod typed;
 pub mod v2x;
+mod vehicles;
 
 /// What only Verge's own crates use. It can change in any release.
 #[doc(hidden)]
@@ -44,6 +45,9 @@ pub mod internal {
     pub use crate::added::Added;
     pub use crate::configuration::Configuration;
     pub use crate::topology::{AddedAuth, AddedMesh, AddedRetained, Topology};
+    pub use crate::vehicles::{
+        AddedAdmin, AddedListener, AddedSession, AddedShutdown, Advertise, AdvertiseError, Redirect,
+    };
 }
 
 pub use check::check;

@@ -61,6 +61,7 @@ impl Admin {
             }))
             .chain(super::catch_up::warning(self.shared.catch_up()))
             .chain(super::custody::warnings(self))
+            .chain(super::nearest::warnings(self))
             .chain(security)
             .chain(self.rules.warnings())
             .chain(super::things::warnings(&self.shared.things))

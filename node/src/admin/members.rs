@@ -13,12 +13,11 @@ use tokio::sync::oneshot;
 use utoipa::{IntoParams, ToSchema};
 use verge_broker_core::record::ForwardRecord;
 use verge_mesh_proto::CustodySnapshot;
-use verge_model::{Class, LatLon, NodeKey, UnixMillis};
+use verge_model::{Class, NodeKey, UnixMillis};
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 use verge_storage::{LogKey, Store};
 
 use super::mesh_wide::NodeQuery;
-use super::views::{self, NearestAnswer};
 use super::{Admin, Shared};
 use crate::mesh::view::MemberView;
 
@@ -60,15 +59,6 @@ pub struct CustodyAnswer {
 pub(super) struct Forgotten {
     /// The node.
     forgotten: String,
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(super) struct NearestQuery {
-    #[param(minimum = -90, maximum = 90)]
-    lat: f64,
-    #[param(minimum = -180, maximum = 180)]
-    lon: f64,
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -154,18 +144,6 @@ pub(super) async fn forget(
         Ok(true) => Ok(Json(Forgotten { forgotten: name.clone() })),
         Ok(false) | Err(_) => refused(StatusCode::CONFLICT, "has just come back"),
     }
-}
-
-/// Nodes that take clients, the nearest first
-#[utoipa::path(get, path = "/api/v1/nearest", tag = "mesh",
-    params(NearestQuery),
-    responses((status = OK, body = Vec<NearestAnswer>)))]
-pub(super) async fn nearest(
-    State(admin): Shared,
-    UrlQuery(query): UrlQuery<NearestQuery>,
-) -> Result<Json<Vec<NearestAnswer>>, ApiError> {
-    let from = LatLon::new(query.lat, query.lon).map_err(ApiError::invalid)?;
-    Ok(Json(views::nearest(&admin.mesh.load().members, from)))
 }
 
 /// What this node keeps for others, read from its logs on a thread that serves nobody.

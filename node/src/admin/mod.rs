@@ -22,6 +22,7 @@ pub mod ledger;
 pub mod members;
 mod mesh_wide;
 mod messages;
+mod nearest;
 pub mod openapi;
 mod overview;
 pub mod packet_trace;
@@ -160,12 +161,13 @@ fn api() -> Api {
         .routes(routes!(members::members))
         .routes(routes!(members::forget))
         .routes(routes!(custody::waiting))
-        .routes(routes!(members::nearest))
+        .routes(routes!(nearest::nearest))
         .routes(routes!(v2x::servers))
         .routes(routes!(overview::overview))
         .routes(routes!(ledger::ledger))
         .routes(routes!(clients::clients))
         .routes(routes!(clients::kick))
+        .routes(routes!(clients::keep_alive))
         .routes(routes!(sessions::sessions))
         .routes(routes!(sessions::subscriptions, deletions::subscription))
         .routes(routes!(find::session, deletions::session))

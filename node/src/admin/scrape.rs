@@ -44,6 +44,7 @@ pub(super) async fn metrics(
     counters.extend(admin.shared.parked.metrics());
     counters.push(admin.shared.doubt.metric());
     counters.push(admin.shared.leaves_metric());
+    counters.extend(admin.shared.keep_alive_metrics());
     counters.extend(admin.shared.extensions.counts.metrics());
     counters.extend(admin.shared.router.pressure().metrics());
     let mesh = admin.mesh.load();

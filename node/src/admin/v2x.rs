@@ -11,7 +11,7 @@ use verge_model::LatLon;
 use verge_service::admin::metrics::family;
 use verge_service::admin::page::ApiError;
 
-use super::{Admin, Body, Shared, views};
+use super::{Admin, Body, Shared, nearest};
 
 /// MEC 030's numbers for MQTT 3.1, 3.1.1 and 5.0.
 const MQTT: [u8; 3] = [0, 1, 2];
@@ -75,6 +75,7 @@ struct GeoArea {
     responses((status = OK, body = V2xMsgDistributionServerInfo)))]
 pub(super) async fn servers(
     State(admin): Shared,
+    peer: nearest::Peer,
     Body(mut info): Body<V2xMsgDistributionServerInfo>,
 ) -> Result<Json<V2xMsgDistributionServerInfo>, ApiError> {
     let area = info.location_info.iter().find_map(|location| location.geo_area);
@@ -86,7 +87,7 @@ pub(super) async fn servers(
             "v2xMsgDistributionServer: at most {ENTRIES_MAX} entries"
         )));
     }
-    let nodes = views::nearest(&admin.mesh.load().members, from);
+    let nodes = nearest::nodes_around(&admin, from, peer, None).await;
     for V2xMsgDistributionServer { info_protocol, .. } in &asked {
         let found = nodes
             .iter()

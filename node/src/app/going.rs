@@ -61,6 +61,7 @@ impl Node {
 
     /// Gives clients and sessions to other nodes, as far as there are any and the time allows.
     pub(super) fn hand_over(&self, until: Instant) {
+        self.shared.expect_restart();
         let time = self.begin_leaving();
         let until = until.checked_sub(time).unwrap_or(until);
         let mut through: Option<Instant> = None;

@@ -63,7 +63,7 @@ pub fn check(file: &Path) -> Result<(), Failure> {
 pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
     let file = args.file.clone().or(args.config.clone()).unwrap_or_default();
     let (loaded, mut problems) =
-        Managed::examine(FileOnly(file.clone()), |config| crate::preflight::problems(config))
+        Managed::examine(FileOnly(file.clone()), crate::preflight::problems_and_advice)
             .map_err(Failure::setup)?;
     if let Some((key, missing)) = missing_feature(&loaded.config, FEATURES) {
         return Err(Failure::setup(format!("{}: {key}: {missing}", file.display())));

@@ -30,6 +30,11 @@ pub struct InnerListener {
 }
 
 impl InnerListener {
+    /// The node's clocks.
+    pub(crate) fn now(&self) -> verge_model::Now {
+        self.doorman.clock.now()
+    }
+
     /// `promise` is the durability level of what is published.
     #[must_use]
     pub fn new(doorman: Doorman, promise: Promise) -> Self {

@@ -13,6 +13,7 @@
 
 mod accept;
 mod admit;
+pub(crate) mod advertise;
 mod first_packet;
 mod gate;
 pub(crate) mod guest;

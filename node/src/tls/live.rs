@@ -22,6 +22,7 @@ use verge_mesh::revocation::Revocation;
 
 use super::asking::{Asking, Mode};
 use super::clients::Clients;
+use super::names::ServerNames;
 use super::{TlsError, default_key_pair, named_key_pair, provider};
 
 /// Tickets given with each handshake: a client opens one connection at a time.
@@ -68,6 +69,15 @@ impl Material {
     pub fn revocation(&self) -> Option<&Arc<Revocation>> {
         self.clients.as_ref().map(|clients| &clients.revocation)
     }
+
+    pub(crate) fn names(&self) -> ServerNames {
+        let (ByName { default, named }, mut names) = (&self.certificates, ServerNames::default());
+        let named = named.iter().map(|(name, pair)| (Some(name.as_str()), pair));
+        for (asked, pair) in [(None, default)].into_iter().chain(named) {
+            pair.cert.first().into_iter().for_each(|certificate| names.add(certificate, asked));
+        }
+        names
+    }
 }
 
 /// The present [`Material`] of all listeners.
@@ -96,6 +106,10 @@ impl Live {
     #[must_use]
     pub fn revocation(&self) -> Option<Arc<Revocation>> {
         self.now.load().revocation().cloned()
+    }
+
+    pub(crate) fn names(&self) -> ServerNames {
+        self.now.load().names()
     }
 
     /// The validity of the certificates that are in use.

@@ -3,6 +3,7 @@
 mod asking;
 mod clients;
 pub mod live;
+pub(crate) mod names;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

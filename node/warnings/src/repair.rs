@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use verge_model::internal::component::Status;
-use verge_model::{Millis, NodeKey, Now};
+use verge_model::{Circle, Millis, NodeKey, Now};
 use verge_storage::Batch;
 
 use super::record::{Id, Record, Subject};
@@ -109,6 +109,15 @@ impl Repair {
         let is_caught_up = self.peers.values().all(|peer| peer.asked.is_empty())
             && self.refused == host.warnings().count_of(Event::NoRoom);
         Status { held: held.count() as u64, is_caught_up }
+    }
+
+    /// Offers a peer all records again, if there are any in circles that have begun to concern it.
+    pub fn offer_again(&mut self, to: NodeKey, circles: &[Circle], host: &dyn Host, now: Now) {
+        let has_any = |it: &Circle| host.warnings().table.read().around(*it).next().is_some();
+        if let Some(peer) = self.peers.get_mut(&to).filter(|_| circles.iter().any(has_any)) {
+            peer.cursor = 0;
+            self.proceed(to, host, now);
+        }
     }
 
     pub fn link_down(&mut self, peer: NodeKey) {

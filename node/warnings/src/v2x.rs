@@ -115,7 +115,8 @@ impl V2x {
     }
 
     /// Whether a filter matches any topic that is read.
-    pub(crate) fn may_read(&self, filter: &str) -> bool {
+    #[doc(hidden)]
+    pub fn may_read(&self, filter: &str) -> bool {
         self.filters.iter().any(|it| overlap(it.as_str(), filter))
     }
 

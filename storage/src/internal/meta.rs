@@ -77,7 +77,11 @@ pub const ARRIVALS: Rows = Rows { prefix: b"arrival/", is_data: false };
 /// Which personal settings a leaf knows, and whether a server has had all settings.
 pub const SETTING_COPIES: Rows = Rows { prefix: b"setting-copy/", is_data: false };
 
-const ALL: [Rows; 27] = [
+/// A `$local` subscription whose client has not connected to this node.
+pub const DORMANT: Rows = Rows { prefix: b"dormant/", is_data: false };
+
+const ALL: [Rows; 28] = [
+    DORMANT,
     TOPOLOGY,
     LOANS,
     RECEIPTS,

@@ -19,6 +19,10 @@ pub enum Channel {
     Things = 2,
     /// What a node holds for others.
     Custody = 3,
+    /// Where clients reach a node, and where they are. It takes the fast link.
+    Directory = 4,
+    /// Changes of the Keep Alive. They take the fast link.
+    KeepAlive = 5,
 }
 
 /// What happens on channels. Between `Up` and `Down`, each channel's frames arrive in order.
@@ -34,12 +38,14 @@ pub enum ChannelEvent {
 }
 
 impl Channel {
-    const ALL: [Self; 4] = [Self::Queues, Self::Files, Self::Things, Self::Custody];
+    const ALL: [Self; 6] =
+        [Self::Queues, Self::Files, Self::Things, Self::Custody, Self::Directory, Self::KeepAlive];
 
     fn lane(self) -> Lane {
         match self {
             Self::Queues | Self::Things | Self::Custody => Lane::Telemetry,
             Self::Files => Lane::Bulk,
+            Self::Directory | Self::KeepAlive => Lane::Control,
         }
     }
 }

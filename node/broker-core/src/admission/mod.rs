@@ -184,7 +184,11 @@ fn check(
         // other purposes." (4.7.2)
         Policy::ReservedTopic => {
             let extensions = &applicant.shared().extensions;
-            if named.starts_with('$') && (is_reserved(named) || extensions.v2x.reserves(named)) {
+            if named.starts_with('$')
+                && (is_reserved(named)
+                    || extensions.v2x.reserves(named)
+                    || applicant.shared().keep_alives.reserves(named))
+            {
                 extensions.counts.add(Counted::SysRefused);
                 return Err(Refusal::Reserved);
             }
@@ -202,7 +206,8 @@ fn check(
         Policy::Permission => applicant.permission(publication)?,
         Policy::Mountpoint => {
             // A Will on a reserved topic stays there, and is refused when it is due.
-            if let Some(prefix) = applicant.mountpoint().filter(|_| !is_reserved(named)) {
+            let is_own = || is_reserved(named) || applicant.shared().keep_alives.reserves(named);
+            if let Some(prefix) = applicant.mountpoint().filter(|_| !is_own()) {
                 let mounted = TopicName::parse(&[prefix, named].concat());
                 publication.mounted = Some(mounted.map_err(|_| Refusal::Unmountable)?);
             }

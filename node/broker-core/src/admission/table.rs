@@ -56,7 +56,7 @@ visited! {
         Ban,
         /// A realm's `queued_bytes_max`.
         Quota,
-        /// `$SYS` and `$warnings/`.
+        /// `$SYS`, `$warnings/` and `$SETOPTS/`.
         ReservedTopic,
         /// The topics of shadows and jobs.
         ThingTopic,

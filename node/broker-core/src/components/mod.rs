@@ -21,7 +21,7 @@ use crate::custody::Holdings;
 use crate::shared::NodeShared;
 
 pub(crate) struct Components {
-    warnings: warnings::Warnings,
+    pub(crate) warnings: warnings::Warnings,
     pub(crate) queues: queues::WorkQueues,
     pub(crate) files: files::Files,
     pub(crate) things: things::Things,

@@ -2,7 +2,7 @@
 
 use verge_mesh_proto::settings::Setting;
 use verge_model::internal::component::Status;
-use verge_model::{Class, Millis, NodeKey};
+use verge_model::{Circle, Class, Millis, NodeKey};
 use verge_storage::internal::meta::{self, Rows};
 use verge_warnings::legacy;
 use verge_warnings::record::{Record, encode};
@@ -14,7 +14,7 @@ use crate::record::{ForwardRecord, message_to_record};
 use crate::router::ForwardTargets;
 use crate::shared::NodeShared;
 
-pub(super) struct Warnings {
+pub(crate) struct Warnings {
     repair: Repair,
     is_on: bool,
 }
@@ -22,6 +22,12 @@ pub(super) struct Warnings {
 impl Warnings {
     pub(super) fn new(shared: &NodeShared) -> Self {
         Self { repair: Repair::default(), is_on: shared.extensions.v2x.is_on() }
+    }
+
+    /// A peer has announced more circles, whose records it has not been offered.
+    pub(crate) fn offer_again(&mut self, peer: NodeKey, circles: &[Circle], cx: &mut Context<'_>) {
+        self.repair.offer_again(peer, circles, cx.shared, cx.now);
+        self.act(cx);
     }
 
     fn act(&mut self, cx: &mut Context<'_>) {

@@ -67,6 +67,10 @@ impl Hub {
             self.review_reports_to(peer, now);
         } else if let ChannelEvent::Frame(peer, Channel::Custody, body) = &event {
             return self.take_report(*peer, body, now);
+        } else if let ChannelEvent::Frame(peer, Channel::Directory, body) = &event {
+            return self.take_directory_frame(*peer, body, now);
+        } else if let ChannelEvent::Frame(peer, Channel::KeepAlive, body) = &event {
+            return self.take_keep_alive_frame(*peer, body);
         }
         self.with_components(now, |all, cx| match event {
             ChannelEvent::Up(peer) => all.handle_link_up(peer, LinkKind::Bulk, cx),

@@ -160,6 +160,7 @@ impl Hub {
                 self.absences.end(node);
                 self.shared.silences.end(node);
                 self.shared.peer_clocks.forget(node);
+                self.forget_entry(node);
                 self.refresh_peers();
                 let tell = |to| HubAction::Mail(ShardIndex(to), ToShard::ContactDropped(node));
                 self.outputs.extend((0..self.config.shards).map(tell));

@@ -34,6 +34,8 @@ impl Hub {
         self.note_heard(peer);
         self.note_versions();
         self.reset_leaf_link(peer);
+        self.reset_directory_link(peer);
+        self.bulk_forms.reset_link(peer);
         match self.core.holds_for(peer) {
             true => self.shared.custody.replaced.write().insert(peer),
             false => self.shared.custody.replaced.write().remove(&peer),
@@ -48,6 +50,8 @@ impl Hub {
     /// No frame reaches the peer.
     pub(super) fn unlinked(&mut self, peer: NodeKey, now: Now) {
         self.reset_leaf_link(peer);
+        self.reset_directory_link(peer);
+        self.bulk_forms.reset_link(peer);
         let is_stranger = self.shared.leaves.is_leaf() && self.core.info(peer).is_none();
         if is_stranger || self.core.is_routed_to(peer) {
             // A leaf has no use for that link.

@@ -17,6 +17,7 @@ impl Hub {
 
     pub(super) fn forgotten(&mut self, node: NodeKey, messages: u64) {
         self.forget_trails(node);
+        self.forget_entry(node);
         self.give_up_holdings(node);
         self.shared.peer_clocks.forget(node);
         self.shared.warnings().set_clock_lead(self.shared.peer_clocks.lead());
@@ -36,6 +37,8 @@ impl Hub {
     /// Tells the others how this node serves.
     pub fn set_service(&mut self, service: Service, now: Now) {
         self.core.set_service(service);
+        self.directory.service = service;
+        self.refresh_destination(self.shared.node);
         self.drain(now);
     }
 
@@ -93,7 +96,7 @@ impl Hub {
         }
         // Before a shard can choose a new member.
         self.review_bound(node);
-        places.set_one(node, self.place_of(info));
+        places.set_one(node, place_of(info));
         let (peers, is_peer) = (self.shared.peers(), self.is_peer(info));
         match peers.binary_search(&node) {
             Err(at) if is_peer => {
@@ -102,25 +105,13 @@ impl Hub {
             Ok(at) if !is_peer => self.shared.set_peers([&peers[..at], &peers[at + 1..]].concat()),
             Ok(_) | Err(_) => {}
         }
+        self.refresh_destination(node);
         self.cut_off.ask();
     }
 
     /// Retained messages go to every member that serves clients, up or down.
     fn is_peer(&self, info: &NodeInfo) -> bool {
         info.serves_clients() && self.core.keeps_link_to(info.key())
-    }
-
-    fn place_of(&self, info: &NodeInfo) -> Place {
-        // Only who says how it serves can be offered a session.
-        let takes_clients = self.core.service_of(info.key()).is_some_and(|it| it.is_open())
-            && self.core.is_up(info.key())
-            && info.serves_clients()
-            && self.core.is_linked(info.key(), LinkKind::Fast);
-        Place {
-            region: info.region.as_str().into(),
-            position: info.position.map(Point::from),
-            doors: if takes_clients { info.listeners.clone() } else { Vec::new() },
-        }
     }
 
     pub(super) fn refresh_peers(&mut self) {
@@ -134,8 +125,9 @@ impl Hub {
         let regional = infos.clone().filter(|info| info.role == verge_model::Role::Regional);
         self.shared.places.set_regional(regional.map(NodeInfo::key).collect());
         self.shared.places.set_forgotten(self.core.forgotten().collect());
-        let places = infos.chain(self.core.guests()).map(|info| (info.key(), self.place_of(info)));
-        self.shared.places.set(own, places.collect());
+        self.shared.places.set_destinations(infos.clone().filter_map(|it| self.destination_of(it)));
+        let places = infos.chain(self.core.guests()).map(|info| (info.key(), place_of(info)));
+        self.shared.places.set_places(own, places.collect());
         let peers = members.iter().filter_map(|member| {
             let info = self.core.info(member.node_id.key())?;
             self.is_peer(info).then(|| info.key())
@@ -149,4 +141,9 @@ impl Hub {
             lending.routes.retain_heads(|node| self.core.is_leaf(node));
         }
     }
+}
+
+fn place_of(info: &NodeInfo) -> Place {
+    let position = info.position.map(Point::from);
+    Place { region: info.region.as_str().into(), position, doors: Vec::new() }
 }

@@ -16,10 +16,13 @@ mod change;
 mod commit;
 mod components;
 mod copies;
+mod coverage;
 mod cut_off;
 mod deferred;
+mod directory;
 mod drain;
 mod fetch;
+mod keep_alive;
 mod learn;
 mod leaves;
 mod links;
@@ -108,6 +111,8 @@ pub struct Hub {
     components: Components,
     full: OwnMarkers,
     reports: reports::Reports,
+    directory: directory::Directory,
+    bulk_forms: keep_alive::BulkForms,
     progress: catch_up::Progress,
     cut_off: cut_off::Review,
     part: leaves::Part,
@@ -167,6 +172,8 @@ impl Hub {
             trails: Trails::default(),
             full: <_>::default(),
             reports: <_>::default(),
+            directory: <_>::default(),
+            bulk_forms: <_>::default(),
             progress: <_>::default(),
             cut_off: cut_off::Review::First,
             file_sink: None,
@@ -246,6 +253,13 @@ impl Hub {
             ToHub::Subscribed { session, filters } => self.part.note_subscribed(session, &filters),
             ToHub::Topology(chosen) => self.core.choose_topology(chosen),
             ToHub::WantSettings(keys) => self.core.want_settings(&keys),
+            ToHub::Advertise => self.advertise(),
+            ToHub::Coverage => {
+                self.directory.coverage.handle_need();
+                self.coverage_timeout(now);
+            }
+            ToHub::Locate(at) => self.locate(at),
+            ToHub::KeepAlive(mail) => self.take_keep_alive_mail(mail, now),
             ToHub::Inspect(ask) => ask(self),
             ToHub::Send(to, channel, frame) => self.core.send_on(to, channel, &frame),
         }
@@ -392,6 +406,8 @@ impl Hub {
         self.take_back_timeout(now);
         self.watch_buddy(now);
         self.reports_timeout(now);
+        self.coverage_timeout(now);
+        self.close_bulk_forms(now);
         self.ask_for_own_sessions(now);
         self.drain(now);
     }
@@ -406,6 +422,8 @@ impl Hub {
             .into_iter()
             .chain(self.deferred.poll_timeout())
             .chain(self.reports.due)
+            .chain(self.bulk_forms.poll_timeout())
+            .chain(self.directory.coverage.poll_timeout())
             .chain(self.own_sessions_due())
             .chain(self.change.due)
             .chain(self.absences.poll_timeout())
@@ -442,6 +460,10 @@ impl Hub {
         self.shared.late.delete_finished(&mut self.batch);
         if !matches!(self.part, leaves::Part::Peer) {
             self.end_leaf_turn(now);
+        }
+        if self.shared.keep_alives.is_on() {
+            self.tell_clients();
+            self.drain(now);
         }
         self.restate(now);
         self.share_route_head();

@@ -35,45 +35,64 @@ impl Default for Nearby {
 impl Places {
     /// Sets how far from a roadside unit its vehicles can be.
     pub fn set_node_range(&self, metres: u32) {
-        self.2.node_range_m.store(metres, Ordering::Relaxed);
+        self.nearby.node_range_m.store(metres, Ordering::Relaxed);
     }
 
     /// Replaces the regional nodes, whose clients can be anywhere.
     pub(crate) fn set_regional(&self, nodes: BTreeSet<NodeKey>) {
-        *self.2.regional.write() = nodes;
+        *self.nearby.regional.write() = nodes;
     }
 
-    /// Whether a node's clients can be in an area. Those of a node without a position can.
+    /// Whether a node wants the warnings of an area.
     pub(crate) fn serves(&self, node: NodeKey, area: Circle) -> bool {
-        let area = area.widened(self.2.node_range_m.load(Ordering::Relaxed));
-        self.position_of(node).is_none_or(|at| area.holds(at))
-            || self.2.regional.read().contains(&node)
+        self.is_in_range(node, area) || self.coverage.reaches(node, area, false)
+    }
+
+    /// Whether a node's clients can be in an area.
+    pub(crate) fn has_clients_in(&self, node: NodeKey, area: Circle) -> bool {
+        self.is_in_range(node, area) || self.coverage.reaches(node, area, true)
+    }
+
+    /// Every area is in range of a regional node, and of one without a position.
+    fn is_in_range(&self, node: NodeKey, area: Circle) -> bool {
+        self.position_of(node).is_none_or(|at| area.widened(self.node_range_m()).holds(at))
+            || self.nearby.regional.read().contains(&node)
+    }
+
+    pub(crate) fn node_range_m(&self) -> u32 {
+        self.nearby.node_range_m.load(Ordering::Relaxed)
+    }
+
+    /// Where peers assume this node's clients to be, unless that is anywhere.
+    pub(crate) fn own_range(&self) -> Option<Circle> {
+        let own = self.known.read().own.filter(|own| !self.nearby.regional.read().contains(own));
+        Some(Circle::around(self.position_of(own?)?, self.node_range_m()))
     }
 
     /// Whether a node's clients can be anywhere.
     pub(crate) fn serves_all(&self, node: NodeKey) -> bool {
-        self.position_of(node).is_none() || self.2.regional.read().contains(&node)
+        self.position_of(node).is_none() || self.nearby.regional.read().contains(&node)
     }
 
     /// The centre of a session's `$near` circles.
     pub(crate) fn of_follower(&self, session: SessionNo) -> Option<Point> {
-        self.2.followers.read().get(&session).map(|(_, at)| *at)
+        self.nearby.followers.read().get(&session).map(|(_, at)| *at)
     }
 
     /// Moves that centre, unless the step is too small. Returns whether it moved.
     pub(crate) fn follow(&self, session: SessionNo, conn: ConnId, to: Point) -> bool {
         let is_there =
             |(by, at): &(ConnId, Point)| *by == conn && Circle::around(*at, STEP_M).holds(to);
-        let moves = !self.2.followers.read().get(&session).is_some_and(is_there);
+        let moves = !self.nearby.followers.read().get(&session).is_some_and(is_there);
         if moves {
-            self.2.followers.write().insert(session, (conn, to));
+            self.nearby.followers.write().insert(session, (conn, to));
         }
         moves
     }
 
     /// Forgets that centre, unless a newer connection has set it.
     pub(crate) fn unfollow(&self, session: SessionNo, conn: ConnId) {
-        let mut followers = self.2.followers.write();
+        let mut followers = self.nearby.followers.write();
         if followers.get(&session).is_some_and(|(by, _)| *by == conn) {
             followers.remove(&session);
         }

@@ -6,12 +6,9 @@ use std::sync::Arc;
 use verge_model::internal::hash::avalanche;
 use verge_model::{ClientKey, LatLon, NodeKey, Point};
 
-use super::{Known, Place, Places};
-
-/// The listener of an offline session, which can move to a node with any listener.
-pub(crate) const ANY_LISTENER: &str = "*://";
-
-const ANY_SCHEME: &str = "*";
+use super::Places;
+use super::advertised::Entrance;
+use super::destinations::{Destination, Way};
 
 /// A node that takes a client.
 #[derive(Debug, Clone, PartialEq)]
@@ -22,6 +19,15 @@ pub struct Next {
     pub reference: Arc<str>,
     /// How far it is from the client, in metres, if both said where they are.
     pub distance_m: Option<f64>,
+}
+
+/// The node to which a client or a session goes.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Target {
+    pub(crate) node: NodeKey,
+    /// Its Server Reference, if it has a listener that the client can use.
+    pub(crate) reference: Option<Arc<str>>,
+    pub(crate) distance_m: Option<f64>,
 }
 
 impl Places {
@@ -36,57 +42,81 @@ impl Places {
         at: Option<Point>,
         not: &[NodeKey],
     ) -> Option<Next> {
-        let known = self.0.read().clone();
-        let scheme = listener.split_once("://").map_or("tcp", |(scheme, _)| scheme);
-        let region = &known.nodes.get(&known.own?)?.region;
-        let not = BTreeSet::from_iter(not);
-        let others = known.nodes.iter().filter(|(node, place)| {
-            Some(**node) != known.own && !not.contains(node) && place.region == *region
-        });
-        let hash = client.stable_hash();
-        let found = others.filter_map(|(node, place)| {
-            let both = place.position.zip(at);
-            let distance_m = both.map(|(there, at)| there.degrees().distance_m(at.degrees()));
-            Some((distance_m, *node, place.reference(scheme)?))
-        });
-        let rank = |distance: Option<f64>| distance.unwrap_or(f64::INFINITY);
-        let best = found.min_by(|(a, one, _), (b, other, _)| {
-            let share = |node: &NodeKey| avalanche(hash ^ node.0);
-            rank(*a).total_cmp(&rank(*b)).then_with(|| share(one).cmp(&share(other)))
-        });
-        let (distance_m, node, reference) = best?;
-        Some(Next { node, reference, distance_m })
+        let entrance = self.entrance(listener, true)?;
+        let Target { node, reference, distance_m } =
+            self.drain_target(client, Some(&entrance), at, not)?;
+        Some(Next { node, reference: reference?, distance_m })
+    }
+
+    /// The same, or else a node that takes only the session.
+    pub(crate) fn drain_target(
+        &self,
+        client: &ClientKey,
+        entrance: Option<&Entrance>,
+        at: Option<Point>,
+        not: &[NodeKey],
+    ) -> Option<Target> {
+        let (region, not) = (self.own_region()?, BTreeSet::from_iter(not));
+        let all = self.destinations.nodes.read();
+        let linked = all.values().filter(|it| it.way == Way::Linked && it.region == region);
+        best(linked.map(Arc::as_ref).filter(|it| !not.contains(&it.node)), client, entrance, at)
+    }
+
+    /// The nearest other node of any region that a client can use. A leaf has been told of `more`.
+    pub(crate) fn steering_target(
+        &self,
+        client: &ClientKey,
+        entrance: &Entrance,
+        at: Point,
+        more: &[Destination],
+    ) -> Option<Target> {
+        let all = self.destinations.nodes.read();
+        let reached = all.values().map(Arc::as_ref).filter(|it| it.way != Way::None);
+        best(reached.chain(more), client, Some(entrance), Some(at))
+            .filter(|it| it.reference.is_some() && it.distance_m.is_some())
+    }
+
+    /// Whether this node knows by itself that another takes clients.
+    pub(crate) fn knows_destination(&self, node: NodeKey) -> bool {
+        self.destinations.nodes.read().get(&node).is_some_and(|it| it.way != Way::None)
     }
 
     /// Whether any other node of the region takes clients.
     #[must_use]
     pub fn has_others(&self) -> bool {
-        let known = self.0.read().clone();
-        let own = known.own.and_then(|own| known.nodes.get(&own));
-        let others = known.nodes.iter().filter(|(node, _)| Some(**node) != known.own);
-        let mut near =
-            others.filter(|(_, place)| own.is_some_and(|own| own.region == place.region));
-        near.any(|(_, place)| !place.doors.is_empty())
+        self.drain_target(&ClientKey::anonymous(""), None, None, &[]).is_some()
     }
 
     /// How far this node is from a place, if it says where it stands.
     #[must_use]
     pub fn distance_from_here(&self, at: LatLon) -> Option<f64> {
-        let known: Arc<Known> = self.0.read().clone();
-        Some(known.nodes.get(&known.own?)?.position?.degrees().distance_m(at))
+        Some(self.own_position()?.degrees().distance_m(at))
+    }
+
+    fn own_region(&self) -> Option<Arc<str>> {
+        let known = self.known.read();
+        Some(Arc::clone(&known.nodes.get(&known.own?)?.region))
     }
 }
 
-impl Place {
-    /// Its first listener of a kind, if it takes clients.
-    fn reference(&self, scheme: &str) -> Option<Arc<str>> {
-        let of = |url: &String| {
-            let (kind, rest) = url.split_once("://")?;
-            let authority = rest.split('/').next()?;
-            (kind == scheme || scheme == ANY_SCHEME).then(|| authority.into())
-        };
-        self.doors.iter().find_map(of)
-    }
+fn best<'a>(
+    nodes: impl Iterator<Item = &'a Destination>,
+    client: &ClientKey,
+    entrance: Option<&Entrance>,
+    at: Option<Point>,
+) -> Option<Target> {
+    let hash = client.stable_hash();
+    let found = nodes.map(|it| {
+        let both = it.position.zip(at);
+        let distance_m = both.map(|(there, at)| there.degrees().distance_m(at.degrees()));
+        (it.node, entrance.and_then(|entrance| it.reference_for(entrance)), distance_m)
+    });
+    let (node, reference, distance_m) = found.min_by_key(|(node, reference, distance_m)| {
+        // The bits of distances, which are not negative, sort as those do.
+        let distance = distance_m.unwrap_or(f64::INFINITY).to_bits();
+        (reference.is_none(), distance, avalanche(hash ^ node.0))
+    })?;
+    Some(Target { node, reference: reference.map(Arc::from), distance_m })
 }
 
 #[cfg(test)]
@@ -94,6 +124,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::places::Place;
 
     const TCP: &str = "tcp://10.0.0.1:1883";
 
@@ -132,7 +163,9 @@ mod tests {
         assert_eq!(next(TCP, &[NodeKey(2), NodeKey(3)]).as_deref(), Some("10.0.0.6:1883"));
         assert_eq!(next("wss://10.0.0.1:443/mqtt", &[]).as_deref(), Some("10.0.0.2:443"));
         assert_eq!(next("quic://10.0.0.1:14567", &[]), None);
-        assert_eq!(next(ANY_LISTENER, &[]).as_deref(), Some("10.0.0.2:443"));
+        let without_listener = Target { node: NodeKey(2), reference: None, distance_m: None };
+        let offline = places.drain_target(&client, None, at, &[]).unwrap();
+        assert_eq!(Target { distance_m: None, ..offline }, without_listener);
     }
 
     #[test]

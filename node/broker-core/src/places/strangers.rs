@@ -27,18 +27,13 @@ impl Strangers {
 }
 
 impl Places {
-    pub(super) fn strangers(&self) -> &Strangers {
-        let Self(.., strangers) = self;
-        strangers
-    }
-
     /// At a leaf an unknown node is of this region, unless it is [said not to be](Self::note_abroad).
     pub(crate) fn assume_strangers_near(&self, is_leaf: bool) {
-        *self.strangers().abroad.write() = is_leaf.then(BTreeSet::new);
+        *self.strangers.abroad.write() = is_leaf.then(BTreeSet::new);
     }
 
     pub(crate) fn note_abroad(&self, node: NodeKey) {
-        let Some(abroad) = &mut *self.strangers().abroad.write() else { return };
+        let Some(abroad) = &mut *self.strangers.abroad.write() else { return };
         if abroad.len() >= FOREIGN_NODES_MAX && !abroad.contains(&node) {
             abroad.pop_first();
         }

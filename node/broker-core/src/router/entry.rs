@@ -550,7 +550,7 @@ fn collect_near(
     out: &mut Matches,
 ) -> usize {
     let Some((area, places)) = ask.whence.near(metres) else { return 0 };
-    for node in near.remotes.iter().filter(|node| places.serves(**node, area)) {
+    for node in near.remotes.iter().filter(|node| places.has_clients_in(**node, area)) {
         out.encircled.push(*node);
         add_remotes(&[*node], origin, ask, out);
     }

@@ -26,7 +26,7 @@ use crate::shard::connection::streams::api::Via;
 use crate::shard::handover::pull_window::Answer;
 use crate::shard::publish::delayed::Delayed;
 use crate::shard::publish::fanout::Asker;
-use crate::shard::publish::{early, unrouted};
+use crate::shard::publish::{early, set_options, unrouted};
 use crate::shard::replication::sender::{CopyMail, CopySaid};
 use crate::shard::replication::wills::WillMail;
 use crate::shard::session::takeover::Taker;
@@ -94,6 +94,10 @@ impl Shard {
                 early::take_previews(self, previews, now);
             }
             ToShard::ClaimOwnSessions => super::handover::offer::claim_own_sessions(self, now),
+            ToShard::KeepAlives(path, bulk) => set_options::apply(self, &bulk, path, now),
+            ToShard::KeepAlive(client, secs, reply) => {
+                reply(set_options::change_of(self, &client, secs, now))
+            }
             ToShard::RoutesKnown => unrouted::begin(self),
             ToShard::ReleaseQos0 => unrouted::release_qos0(self, now),
             ToShard::ContactDropped(node) => {

@@ -218,6 +218,10 @@ pub struct Shard {
     replays: Replays,
     /// Long SUBSCRIBE and UNSUBSCRIBE packets that are being applied.
     filters: ManyFilters,
+    /// What clients need beyond the unit's range.
+    needs: subscribe::needs::Needs,
+    /// Sessions that have come without their clients.
+    unvisited: subscribe::dormant::Unvisited,
 
     // Owned by `queue`.
     /// Backpressure: slow subscribers and the publishers paused for them.
@@ -375,6 +379,8 @@ impl Shard {
             next_number: 1,
             peers: BTreeSet::new(),
             shutting_down: false,
+            needs: <_>::default(),
+            unvisited: <_>::default(),
             seed,
         }
     }
@@ -431,6 +437,7 @@ impl Shard {
             self.take_verdicts(now);
         }
         self.steer(now);
+        subscribe::needs::end_turn(self, now);
         while let Some(frame) = self.turn.loopback.pop_front() {
             self.handle_handover(self.config.node, &frame, now);
         }

@@ -227,6 +227,12 @@ impl Connection {
         self.receiving.on_answered(packet_id);
     }
 
+    /// Changes the Keep Alive of an accepted client, whose silence counts from now.
+    #[doc(hidden)]
+    pub fn set_keep_alive(&mut self, secs: u16, now: Millis) {
+        self.keep_alive = KeepAlive::new(secs, now);
+    }
+
     /// The Server closes: refuses the CONNECT, or disconnects the client, for `reason`.
     pub fn close(&mut self, reason: ReasonCode) -> CloseReason {
         let farewell = match (self.state, self.version()) {

@@ -415,7 +415,9 @@ pub fn is_served(method: &Method, path: &str) -> bool {
                 || matches!(list, Some("dead-letters" | "reload"))
                 || (list == Some("clients") && path.ends_with("/kick"))
         }
-        Method::PUT => list == Some("traces"),
+        Method::PUT => {
+            list == Some("traces") || (list == Some("clients") && path.ends_with("/keepalive"))
+        }
         Method::DELETE => {
             matches!(list, Some("traces" | "subscriptions"))
                 || path.starts_with("/api/v1/sessions/")

@@ -49,12 +49,16 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// What `admin.public_listen` serves.
 const PUBLIC_PATHS: [&str; 4] = ["/healthz", "/readyz", "/metrics", "/api/v1/nearest"];
 
+/// The TLS configuration for an address's next connection.
+type Tls = Box<dyn Fn() -> Option<Arc<rustls::ServerConfig>> + Send + Sync>;
+
 /// The admin API has its address, and waits to be served.
 pub struct AdminServer {
     socket: TcpListener,
     addr: SocketAddr,
     /// The socket of `admin.public_listen`.
     public: Option<TcpListener>,
+    public_tls: Option<Tls>,
     guard: Arc<Guard>,
     audit: Arc<Audit>,
     /// Takes the requests of other nodes.
@@ -110,6 +114,7 @@ impl AdminServer {
             socket,
             addr,
             public: None,
+            public_tls: None,
             guard: Guard::new(addr),
             audit: Arc::default(),
             remote: None,
@@ -135,6 +140,16 @@ impl AdminServer {
         let default = || config.node.data_dir.join("audit.log");
         *self.audit.0.lock() = Some(access.audit_file.clone().unwrap_or_else(default));
         Ok(self)
+    }
+
+    /// The same, with TLS at its public address: by `own`, or else with the admin address's certificate.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_public_tls(self, own: Option<Arc<rustls::ServerConfig>>) -> Self {
+        let (guard, first) = (Arc::clone(&self.guard), self.guard.tls());
+        // A reload that removes `admin.cert` must not turn it into plain HTTP.
+        let tls = move || own.clone().or_else(|| guard.tls()).or_else(|| first.clone());
+        Self { public_tls: Some(Box::new(tls)), ..self }
     }
 
     /// The same, which also answers other nodes over the mesh's links.
@@ -178,7 +193,7 @@ impl AdminServer {
 
     /// Serves `routes` on the current runtime. It returns only if a socket cannot be used.
     pub async fn run(self, routes: Router) {
-        let Self { socket, addr, public, guard, audit, remote } = self;
+        let Self { socket, addr, public, public_tls, guard, audit, remote } = self;
         if let Some(warning) = guard.warning() {
             tracing::warn!(%addr, "{warning}");
         }
@@ -198,16 +213,17 @@ impl AdminServer {
             .layer(from_fn_with_state(Arc::clone(&guard), refuse_web_pages));
         let public = async {
             let Some(socket) = public else { return Ok(()) };
-            accept(socket, routes.layer(from_fn(public_only)), None).await
+            accept(socket, routes.layer(from_fn(public_only)), public_tls).await
         };
-        if let Err(error) = tokio::try_join!(accept(socket, guarded, Some(&guard)), public) {
+        let tls: Tls = Box::new(move || guard.tls());
+        if let Err(error) = tokio::try_join!(accept(socket, guarded, Some(tls)), public) {
             tracing::error!(%error, "admin API ended");
         }
     }
 }
 
-/// Accepts connections, with TLS while `guard` has a certificate.
-async fn accept(socket: TcpListener, routes: Router, guard: Option<&Guard>) -> io::Result<()> {
+/// Accepts connections, with TLS while `tls` gives a certificate.
+async fn accept(socket: TcpListener, routes: Router, tls: Option<Tls>) -> io::Result<()> {
     let socket = tokio::net::TcpListener::from_std(socket)?;
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
@@ -220,7 +236,7 @@ async fn accept(socket: TcpListener, routes: Router, guard: Option<&Guard>) -> i
                 continue;
             }
         };
-        let (routes, tls) = (routes.clone(), guard.and_then(Guard::tls));
+        let (routes, tls) = (routes.clone(), tls.as_ref().and_then(|tls| tls()));
         tokio::spawn(async move {
             let _place = place;
             let Some(tls) = tls else { return answer(Box::new(stream), peer, routes).await };

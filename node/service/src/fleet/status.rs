@@ -20,14 +20,16 @@ use super::{Fleet, FleetError, Host, certificates};
 use crate::admin::metrics::Families;
 
 /// The kinds of alarm that a node raises about itself.
-const KINDS: [&str; 13] = [
+const KINDS: [&str; 15] = [
     "backlog",
     "certificate",
     "config",
     "decommission",
     "disk",
     "grant",
+    "listeners",
     "memory",
+    "position",
     "queue",
     "region",
     "settings",

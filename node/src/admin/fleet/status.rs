@@ -80,9 +80,11 @@ impl Admin {
     /// The status, without what only the shards know.
     pub(in crate::admin) fn resources(&self, of: &Fleet) -> Status {
         let alarm = |line: String| match line.split_once(": ") {
-            Some((kind @ ("storage" | "memory" | "queue" | "decommission" | "twin"), message)) => {
-                Alarm::new(kind, message)
-            }
+            Some((
+                kind @ ("storage" | "memory" | "queue" | "decommission" | "twin" | "position"
+                | "listeners"),
+                message,
+            )) => Alarm::new(kind, message),
             Some(_) | None => Alarm::new("warning", line),
         };
         let mut raised: Vec<Alarm> = self.broker_warnings().into_iter().map(alarm).collect();

@@ -1,4 +1,4 @@
-//! `/api/v1/clients`: lists connections, and ends them.
+//! `/api/v1/clients`: lists connections, changes and ends them.
 
 use std::net::IpAddr;
 
@@ -7,6 +7,7 @@ use axum::http::{StatusCode, Uri};
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
+use verge_broker_core::internal::ToShard;
 use verge_broker_core::shard::api::{Answer, ClientFilter, ClientView, Mail, Query, ShardIndex};
 use verge_model::Principal;
 use verge_model::principal::realm_of_mountpoint;
@@ -15,7 +16,7 @@ use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use crate::admin::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
 use crate::admin::views::ClientAnswer;
-use crate::admin::{Admin, Shared};
+use crate::admin::{Admin, Body, Shared};
 use crate::mailbox::shard::ShardMail;
 use crate::mesh::view::Position;
 
@@ -149,6 +150,42 @@ pub(in crate::admin) async fn kick(
         admin.mailboxes.shards[shard].put(ShardMail(Mail::Kick(client)));
     }
     Ok(Json(Kicked { kicked }))
+}
+
+/// The Keep Alive of a connection
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(in crate::admin) struct KeepAlive {
+    /// Seconds. 0, and more than `session.keep_alive_set_max`, stand for that maximum.
+    interval: u16,
+}
+
+/// Change the Keep Alive of a client's connection, without telling the client
+#[utoipa::path(put, path = "/api/v1/clients/{id}/keepalive", tag = "clients",
+    params(("id" = String, Path, description = "A ClientId, or `principal/ClientId`"), RealmQuery, NodeQuery),
+    request_body = KeepAlive,
+    responses((status = OK, body = KeepAlive)))]
+pub(in crate::admin) async fn keep_alive(
+    State(admin): Shared,
+    Path(id): Path<String>,
+    UrlQuery(realm): UrlQuery<RealmQuery>,
+    Body(KeepAlive { interval }): Body<KeepAlive>,
+) -> Result<Json<KeepAlive>, ApiError> {
+    if !admin.shared.changes_keep_alives() {
+        return Err(ApiError::new(StatusCode::CONFLICT, "session.keep_alive_set_max is 0s"));
+    }
+    let (views, _) = admin.some_clients(Query::ClientsOf(realm.filter(&id), usize::MAX)).await?;
+    let count = u16::try_from(admin.mailboxes.shards.len()).expect("shards are counted in 16 bits");
+    let mut granted = None;
+    for ClientView { client, .. } in views {
+        let ShardIndex(shard) = ShardIndex::of(&client, count);
+        let (reply, answer) = tokio::sync::oneshot::channel();
+        let reply = Box::new(move |secs| _ = reply.send(secs));
+        admin.mailboxes.shards[usize::from(shard)]
+            .send(ToShard::KeepAlive(client, interval, reply));
+        granted = granted.or(answer.await.ok().flatten());
+    }
+    let absent = || ApiError::new(StatusCode::NOT_FOUND, format!("client '{id}' is not connected"));
+    granted.map(|interval| Json(KeepAlive { interval })).ok_or_else(absent)
 }
 
 impl Admin {

@@ -315,7 +315,15 @@ impl Authorizer {
             return Some(Decision::Decided(Permission::Deny, origin));
         }
         if let Some(shared) = self.confined.as_ref().filter(|_| request.action == Action::Publish)
-            && !shared.is_granted_topic(&[conn.mountpoint().unwrap_or(""), request.topic].concat())
+            && !match shared.keep_alives.reserves(request.topic) {
+                // An option has no mountpoint, and only the bulk form leaves the node.
+                true => {
+                    request.topic != crate::keep_alive::BULK_TOPIC
+                        || shared.is_granted_topic(request.topic)
+                }
+                false => shared
+                    .is_granted_topic(&[conn.mountpoint().unwrap_or(""), request.topic].concat()),
+            }
         {
             let origin =
                 verge_access::policy::Origin { source: "the node's grant".into(), rule: None };

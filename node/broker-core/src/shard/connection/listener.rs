@@ -22,6 +22,13 @@ pub(in crate::shard) struct Listener {
     pub(in crate::shard) machine: Arc<ConnectionConfig>,
 }
 
+impl Listener {
+    /// At most what its transport can stay idle for.
+    pub(in crate::shard) fn limit_keep_alive(&self, secs: u16) -> u16 {
+        stricter(secs, self.keep_alive_secs_max)
+    }
+}
+
 /// Listeners with connections: as many as are configured, and were before the last reload, each with
 /// the promises that rules give to sessions.
 #[derive(Debug, Default)]

@@ -35,6 +35,7 @@ use verge_mqtt_proto::{
     ProtocolVersion, ReasonCode,
 };
 
+use crate::keep_alive::KeepAliveMail;
 use crate::memory::Memory;
 use crate::shard::access::authenticate::Authentication;
 use crate::shard::access::guard::Guard;
@@ -43,6 +44,7 @@ use crate::shard::api::{ConnId, ConnectionInfo, Output, PIECES_BYTES, SessionNo}
 use crate::shard::connection::streams::Streams;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::connection::vectored_output::Payloads;
+use crate::shard::publish::set_options;
 use crate::shard::subscribe::retained::Replay;
 use crate::shard::turn::deadline::Due;
 use crate::shard::turn::dirty_outputs::Grown;
@@ -282,7 +284,7 @@ impl Shard {
         self.close_saying(id, reason, words, now);
     }
 
-    fn close_saying(
+    pub(in crate::shard) fn close_saying(
         &mut self,
         id: ConnId,
         reason: &CloseReason,
@@ -324,36 +326,10 @@ impl Shard {
         self.close_saying(id, &reason, words, now);
     }
 
-    /// Ends a connection since the node goes down, and says where to go instead if that is known.
-    pub(in crate::shard) fn send_away(&mut self, id: ConnId, now: Now) {
-        let Some(conn) = self.conns.get_mut(&id) else { return };
-        let reference = self.config.terms.server_reference.clone();
-        let code = match &reference {
-            Some(_) => ReasonCode::UseAnotherServer,
-            None => ReasonCode::ServerShuttingDown,
-        };
-        let reason = conn.machine.close(code);
-        let words = FarewellWords {
-            reason_string: reason_strings::of_close(ReasonCode::ServerShuttingDown),
-            server_reference: reference.as_deref(),
-        };
-        self.close_saying(id, &reason, words, now);
-    }
-
-    /// Ends a connection since its client is to use another node.
-    pub(in crate::shard) fn send_to(&mut self, id: ConnId, reference: &str, now: Now) {
-        let Some(conn) = self.conns.get_mut(&id) else { return };
-        let reason = conn.machine.close(ReasonCode::UseAnotherServer);
-        let words = FarewellWords {
-            reason_string: reason_strings::of_close(ReasonCode::UseAnotherServer),
-            server_reference: Some(reference),
-        };
-        self.close_saying(id, &reason, words, now);
-    }
-
     /// Writes the last of a connection and forgets it.
     pub(in crate::shard) fn drop_connection(&mut self, id: ConnId, is_over: bool) {
         self.free(id);
+        set_options::note_client(self, id, KeepAliveMail::Closed);
         let Some(mut conn) = self.conns.remove(&id) else { return };
         if let Some(no) = conn.session() {
             self.barriers.disconnected(no);
@@ -374,6 +350,7 @@ impl Shard {
         self.positions.forget(id, &self.shared.places);
         self.verifications.iter_mut().for_each(|it| it.forget(id));
         self.steering.forget(id);
+        self.needs.forget(id, &self.shared.places);
         self.timers.cancel(conn.armed, Timer::Connection(id));
         let last = conn.take_output();
         self.turn.outputs.push_back(Output::Close { conn: id, last, is_over });

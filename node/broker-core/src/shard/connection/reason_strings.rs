@@ -10,7 +10,7 @@ use verge_mqtt_proto::{ReasonCode, TopicFilter};
 const QUOTE_CHARS_MAX: usize = 128;
 
 /// Why the node ends a connection, where no more is known than the reason code.
-pub(super) fn of_close(reason: ReasonCode) -> Option<&'static str> {
+pub(in crate::shard) fn of_close(reason: ReasonCode) -> Option<&'static str> {
     Some(match reason.byte() {
         0x87 => "there were no credentials, or not the right ones",
         0x88 => "the session could not be stored; try again",

@@ -8,19 +8,18 @@
 //! on disk otherwise, and is pulled by the node that its client next connects to.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use verge_model::wire::POSITION;
-use verge_model::{ClientKey, Millis, NodeKey, Now, Point};
+use verge_model::{ClientKey, Millis, NodeKey, Now};
 use verge_mqtt_proto::{Connect, ReasonCode};
 use verge_storage::key::OpenKey;
 use verge_storage::{Family, Key as _, KeyRange};
 
 use crate::parked::Counted;
-use crate::places::{ANY_LISTENER, Next};
 use crate::shard::api::{ConnId, SessionNo, ShardConfig, ShardIndex};
 use crate::shard::connection::Phase;
+use crate::shard::subscribe::dormant;
 use crate::shard::{Session, Shard, Timer};
 use crate::shared::NodeShared;
 
@@ -95,11 +94,16 @@ impl DrainView {
 
 /// What a shard that is emptied has still to do; nothing if it is not.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Drain(Option<Box<Draining>>);
+pub(in crate::shard) struct Drain {
+    plan: Option<DrainPlan>,
+    /// A tick takes it out while it runs.
+    progress: Option<Box<Draining>>,
+}
 
 #[derive(Debug)]
 struct Draining {
-    plan: DrainPlan,
+    /// See [`DrainPlan::over`].
+    over: Duration,
     began: Millis,
     /// Connections that were there when it began, and were not told. As many as there were, since
     /// nobody is let in.
@@ -121,17 +125,17 @@ struct Draining {
 impl Drain {
     /// While the node is drained, whether it stops afterwards.
     pub(in crate::shard) fn stops(&self) -> Option<bool> {
-        self.0.as_ref().map(|it| it.plan.ends)
+        self.plan.map(|plan| plan.ends)
     }
 
     /// Whether the node takes nobody any more.
     pub(in crate::shard) fn is_on(&self) -> bool {
-        self.0.is_some()
+        self.plan.is_some()
     }
 
     /// Whether the node goes down when it is empty.
     pub(in crate::shard) fn ends(&self) -> bool {
-        self.0.as_ref().is_some_and(|draining| draining.plan.ends)
+        self.stops() == Some(true)
     }
 
     /// How long a sealed segment keeps its routes for QoS 0 in transit. A drain waits for that.
@@ -142,7 +146,7 @@ impl Drain {
 
     /// A session was given away.
     pub(super) fn note_moved(&mut self) {
-        if let Some(draining) = &mut self.0 {
+        if let Some(draining) = &mut self.progress {
             draining.moved += 1;
         }
     }
@@ -152,7 +156,7 @@ impl Draining {
     /// How many of the connected should have been told by now.
     fn due(&self, now: Millis) -> usize {
         let few = TELL_EACH * u32::try_from(self.total).unwrap_or(u32::MAX);
-        let over = self.plan.over.min(few).max(TICK).as_millis();
+        let over = self.over.min(few).max(TICK).as_millis();
         let passed = (now.since(self.began) + TICK).as_millis();
         let due = (self.total as u128 * passed).div_ceil(over);
         usize::try_from(due).unwrap_or(usize::MAX).min(self.total)
@@ -182,24 +186,25 @@ fn takes_backlog(session: &Session, now: Now) -> bool {
 
 impl Shard {
     /// Whether neither clients nor sessions are taken.
-    pub(super) fn takes_nobody(&self) -> bool {
+    pub(in crate::shard) fn takes_nobody(&self) -> bool {
         self.shutting_down || self.drain.is_on()
     }
 
     /// Begins to empty the shard, or ends it.
     pub(in crate::shard) fn set_drain(&mut self, plan: Option<DrainPlan>, now: Now) {
+        self.drain.plan = plan;
         let Some(plan) = plan else {
-            self.drain.0 = None;
+            self.drain.progress = None;
             return;
         };
-        if let Some(draining) = &mut self.drain.0 {
-            draining.plan = plan;
+        if let Some(draining) = &mut self.drain.progress {
+            draining.over = plan.over;
             return;
         }
         let mut connected: Vec<ConnId> = self.conns.values().map(|conn| conn.id).collect();
         connected.sort_unstable();
-        self.drain.0 = Some(Box::new(Draining {
-            plan,
+        self.drain.progress = Some(Box::new(Draining {
+            over: plan.over,
             began: now.mono,
             total: connected.len(),
             connected: connected.into(),
@@ -221,13 +226,13 @@ impl Shard {
 
     /// Tells the next ones.
     pub(in crate::shard) fn drain_timeout(&mut self, now: Now) {
-        let Some(mut draining) = self.drain.0.take() else { return };
+        let Some(mut draining) = self.drain.progress.take() else { return };
         draining.resting.retain(|(_, until)| *until > now.mono);
         self.drain_connected(&mut draining, now);
         if draining.connected.is_empty() {
             self.drain_stored(&mut draining, now);
         }
-        self.drain.0 = Some(draining);
+        self.drain.progress = Some(draining);
         self.timers.set(now.mono + TICK, Timer::Drain);
     }
 
@@ -255,10 +260,12 @@ impl Shard {
             (Phase::Fresh, _) => return true,
             (Phase::Authenticating | Phase::Waiting | Phase::Serving(_), _) => return false,
         };
-        let listener = Arc::clone(&conn.listener.name);
+        if self.stays_for_restart(no) && !self.steering.has_asked(id) {
+            return true;
+        }
         let is_durable = self.sessions.get(&no).is_some_and(|session| session.is_durable());
         let excluded = if is_durable { draining.unfit(&self.shared) } else { draining.rests() };
-        let next = self.next_node(&client, &listener, self.positions.of(id), &excluded);
+        let next = self.target_of((id, &client), self.positions.of(id), &excluded);
         let Some(next) = next else { return false };
         if self.can_be_offered(no) {
             self.offer(no, next, now);
@@ -266,7 +273,7 @@ impl Shard {
             return false;
         } else {
             draining.told += 1;
-            self.send_to(id, &next.reference, now);
+            self.send_to(id, next.reference.as_deref(), now);
         }
         true
     }
@@ -284,7 +291,11 @@ impl Shard {
                 continue;
             };
             let Some(no) = self.found(&client, now) else { continue };
-            let next = self.next_node(&client, ANY_LISTENER, None, &draining.unfit(&self.shared));
+            if self.stays_for_restart(no) {
+                continue;
+            }
+            let next =
+                self.shared.places.drain_target(&client, None, None, &draining.unfit(&self.shared));
             let away = self.sessions.get(&no).is_some_and(|session| session.conn.is_none());
             match next.filter(|_| away && self.can_be_offered(no)) {
                 Some(next) => self.offer(no, next, now),
@@ -325,22 +336,17 @@ impl Shard {
         })
     }
 
-    /// The best other node for a client.
-    pub(super) fn next_node(
-        &self,
-        client: &ClientKey,
-        listener: &str,
-        at: Option<Point>,
-        not: &[NodeKey],
-    ) -> Option<Next> {
-        self.shared.places.next_for(client, listener, at, not)
+    /// Whether a session must be here when the node is back, for what is published before its client is.
+    fn stays_for_restart(&self, no: SessionNo) -> bool {
+        let is_tied = |it: &Session| it.is_durable() && it.wanted().any(dormant::is_local);
+        self.shared.departure.is_restart() && self.sessions.get(&no).is_some_and(is_tied)
     }
 
     /// A node did not take a session: another one is asked.
     pub(super) fn offer_failed(&mut self, no: SessionNo, by: NodeKey, now: Now) {
         self.shared.counters.offer_refused(1);
         let Some(session) = self.sessions.get(&no) else { return };
-        let Some(draining) = &mut self.drain.0 else { return };
+        let Some(draining) = &mut self.drain.progress else { return };
         if draining.resting.len() >= RESTING_MAX {
             draining.resting.pop_front();
         }
@@ -351,34 +357,38 @@ impl Shard {
         }
     }
 
-    /// Answers a CONNECT while the node is being emptied: where else to go, or to come again.
+    /// Answers a CONNECT while the node is being emptied or stops: where else to go, or to come again.
     pub(in crate::shard) fn turn_away(&mut self, id: ConnId, connect: &Connect<'_>, now: Now) {
-        let Some(conn) = self.conns.get(&id) else { return };
         let client = ClientKey::anonymous(connect.client_id);
+        self.ask_steering(id, &client, connect);
+        if self.shutting_down {
+            return self.send_away(id, now);
+        }
         let said = connect.properties.user_properties.get(POSITION);
-        let at = said.and_then(|said| said.parse().ok());
-        let next = self.next_node(&client, &conn.listener.name, at, &[]);
-        let reference = self.config.terms.server_reference.clone();
-        match next.map(|next| next.reference).or(reference) {
-            Some(reference) => {
-                self.shared.counters.connect_refused(ReasonCode::UseAnotherServer.name());
-                self.send_to(id, &reference, now);
-            }
-            None => self.refuse_connect(id, ReasonCode::ConnectionRateExceeded, now),
+        let next = self.target_of((id, &client), said.and_then(|said| said.parse().ok()), &[]);
+        let has_elsewhere = next.is_some() || self.config.terms.server_reference.is_some();
+        if has_elsewhere || self.is_closed_silently(id) {
+            self.shared.counters.connect_refused(ReasonCode::UseAnotherServer.name());
+            self.send_to(id, next.and_then(|next| next.reference).as_deref(), now);
+        } else {
+            self.refuse_connect(id, ReasonCode::ConnectionRateExceeded, now);
         }
     }
 
     /// How far the shard is emptied.
     pub(in crate::shard) fn drain_view(&self) -> DrainView {
-        let draining = self.drain.0.as_deref();
+        let draining = self.drain.progress.as_deref();
         let delays =
             |ends| self.shared.work.delays_drain(ends) || self.shared.things.delays_drain(ends);
         let has_work = self.drain.stops().is_some_and(delays);
         let smaller = self.shared.custody.smaller.read();
-        let has_target =
-            self.next_node(&ClientKey::anonymous(""), ANY_LISTENER, None, &smaller).is_some()
-                || self.shared.places.has_others()
-                    && self.sessions.values().any(|it| !it.is_durable() || it.is_sealed());
+        let has_target = self
+            .shared
+            .places
+            .drain_target(&ClientKey::anonymous(""), None, None, &smaller)
+            .is_some()
+            || self.shared.places.has_others()
+                && self.sessions.values().any(|it| !it.is_durable() || it.is_sealed());
         DrainView {
             on: draining.is_some(),
             connected: self.conns.values().filter(|conn| conn.session().is_some()).count() as u64,

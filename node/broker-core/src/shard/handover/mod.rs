@@ -51,6 +51,7 @@
 //! | `abandon` | gives up segments on decommissioned nodes |
 //! | `offer` | moves a session ahead of its client |
 //! | `drain` | moves all clients and sessions off this node |
+//! | `redirect` | closes the connection of a client that is to go on elsewhere |
 //! | `steer` | redirects vehicles to the nearest node |
 //! | `history` | running and recent handovers, for the operator |
 
@@ -83,6 +84,7 @@ pub(super) mod pull_window;
 pub(super) mod qos2_ids;
 pub(super) mod receipts;
 pub(super) mod recovery_request;
+mod redirect;
 pub(super) mod reorder;
 mod requests;
 mod resume;

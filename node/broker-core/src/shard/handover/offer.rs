@@ -15,7 +15,6 @@
 //! a claim however late it comes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
@@ -26,7 +25,7 @@ use super::machine::MoveEvent;
 use super::segment::Segment;
 use super::state::Pace;
 use crate::mail::{ShardAction, ToHub};
-use crate::places::Next;
+use crate::places::Target;
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::session::will::SessionWill;
@@ -63,7 +62,7 @@ pub(in crate::shard) struct Offers {
 
 #[derive(Debug)]
 struct Out {
-    next: Next,
+    next: Target,
     until: Millis,
 }
 
@@ -96,7 +95,7 @@ impl Offers {
 /// The side that has the session.
 impl Shard {
     /// Offers a session to a node; its client hears of it when that node has claimed it.
-    pub(super) fn offer(&mut self, no: SessionNo, next: Next, now: Now) {
+    pub(super) fn offer(&mut self, no: SessionNo, next: Target, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
         let away = session.disconnected_at.at().filter(|_| session.conn.is_none());
         let away = away.map_or(0, |since| now.wall.since(since).as_secs());
@@ -116,12 +115,12 @@ impl Shard {
     }
 
     /// Another node claims a session: where its client is to be told to go, if that node was asked to.
-    pub(super) fn claimed_by(&mut self, no: SessionNo, node: NodeKey) -> Option<Arc<str>> {
+    pub(super) fn claimed_by(&mut self, no: SessionNo, node: NodeKey) -> Option<Target> {
         let out = self.offers.out.remove(&no)?;
         self.timers.cancel(out.until, Timer::Offer(no));
         (out.next.node == node).then(|| {
             self.shared.counters.offer_taken(1);
-            out.next.reference
+            out.next
         })
     }
 
@@ -265,6 +264,8 @@ impl Shard {
         };
         self.resume_from(pending, Some(entry), now);
         let Some(no) = self.open_of(&client) else { return };
+        let is_arriving = |no| self.sessions.get(&no).is_some_and(|it| it.moving.is_importing());
+        self.unvisited.insert(no, is_arriving);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.pending = None;
         session.moving.change().state.apply(MoveEvent::Offered);

@@ -151,9 +151,9 @@ impl Shard {
         if session.moving.claiming().is_some() {
             self.trail_unknown(no, now);
         }
-        let reference = self.claimed_by(no, claim.node);
+        let target = self.claimed_by(no, claim.node);
         for conn in conns {
-            self.end_for_takeover(no, conn, reference.as_deref(), now);
+            self.end_for_takeover(no, conn, target.as_ref(), now);
         }
         self.drain.note_moved();
         let linger = self.drain.linger(&self.config);
@@ -204,13 +204,13 @@ impl Shard {
     }
 
     /// Ends the connection of a session that another node serves now. Its Will moves along, unless
-    /// it is published: never for a planned move, which has a `reference`, nor within its delay
+    /// it is published: never for a planned move, which has a `target`, nor within its delay
     /// [MQTT-3.1.3-9].
     fn end_for_takeover(
         &mut self,
         no: SessionNo,
         conn: crate::shard::ConnId,
-        reference: Option<&str>,
+        target: Option<&crate::places::Target>,
         now: Now,
     ) {
         let was_served = self.sessions.get(&no).is_some_and(|session| session.conn == Some(conn));
@@ -220,14 +220,14 @@ impl Shard {
             session.conn = None;
             session.pending = None;
         }
-        match reference {
-            Some(reference) => self.send_to(conn, reference, now),
+        match target {
+            Some(target) => self.send_to(conn, target.reference.as_deref(), now),
             None => self.disconnect(conn, ReasonCode::SessionTakenOver, now),
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.will = will;
         let is_due =
-            was_served && reference.is_none() && self.config.terms.publishes_will_on_takeover();
+            was_served && target.is_none() && self.config.terms.publishes_will_on_takeover();
         if let Some(will) = session.will.take_if(|will| is_due && will.delay_secs == 0) {
             let publisher = session.client.author();
             self.publish_will(publisher, &will, now);

@@ -6,12 +6,16 @@
 //! the CONNECT there does not wait. A client that returns anyway is left alone for a while, since
 //! it knows its radio conditions best.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
-use verge_model::{ClientKey, Millis, NodeKey, Now};
+use verge_model::{ClientKey, Millis, NodeKey, Now, Point};
 use verge_mqtt_proto::Connect;
 
+use super::redirect::entrance_of;
+use crate::mail::{ShardAction, ToHub};
+use crate::places::surroundings::{Lookout, Purpose, Surrounding};
 use crate::shard::Shard;
 use crate::shard::api::ConnId;
 
@@ -53,6 +57,10 @@ struct Steered {
 }
 
 impl Steering {
+    pub(super) fn has_asked(&self, id: ConnId) -> bool {
+        self.asked.contains_key(&id)
+    }
+
     /// A client said where it is.
     pub(in crate::shard) fn moved(&mut self, id: ConnId) {
         if self.asked.contains_key(&id) {
@@ -75,7 +83,7 @@ impl Shard {
         connect: &Connect<'_>,
     ) {
         let asks = connect.properties.user_properties.get(STEERED).is_some();
-        if self.config.terms.steering.is_none() || !asks {
+        if !asks {
             return;
         }
         let not_before = self.steering.sent.get(client).copied().unwrap_or_default();
@@ -104,30 +112,58 @@ impl Shard {
         let conn = self.conns.get(&id)?;
         let (no, client) = (conn.session()?, conn.client.as_ref()?);
         let at = self.positions.of(id)?;
-        let here = self.shared.places.distance_from_here(at.degrees())?;
-        let next = self.next_node(client, &conn.listener.name, Some(at), &[])?;
+        let (client, nearer) = (client.clone(), steered.nearer);
+        let entrance = entrance_of(conn, &self.shared.places)?;
+        // Once another node seems nearer, it must be known to take clients now.
+        let purpose = if nearer.is_some() { Purpose::Redirect } else { Purpose::Compare };
+        let around = self.look_around(at, purpose, now);
+        let (places, more) = (&self.shared.places, around.as_ref().map(|it| &it.nodes[..]));
+        let next = places.steering_target(&client, &entrance, at, more.unwrap_or_default());
+        let is_told = |node| more.is_none() && !places.knows_destination(node);
+        if nearer.is_some_and(|(node, _)| is_told(node)) {
+            return Some(());
+        }
+        let next = next?;
+        // A node without a position gives its clients to any that has them in range.
+        let range_m = f64::from(places.node_range_m()) + f64::from(terms.margin_m);
+        let here = places.distance_from_here(at.degrees()).unwrap_or(range_m);
         let there = next.distance_m? + f64::from(terms.margin_m);
-        let since = match steered.nearer {
+        let is_current = nearer.is_some() || places.knows_destination(next.node);
+        let since = match nearer {
             _ if there >= here => return None,
             Some((node, since)) if node == next.node => since,
             Some(_) | None => now.mono,
         };
-        let client = client.clone();
         let steered = self.steering.asked.get_mut(&id)?;
         steered.nearer = Some((next.node, since));
-        let waits = now.mono.since(since) < terms.dwell || self.offers.is_full();
+        let waits = !is_current || now.mono.since(since) < terms.dwell || self.offers.is_full();
         if waits || self.takes_nobody() || !self.notes_sent(client, terms.rest, now) {
             return Some(());
         }
         let durable = self.sessions.get(&no).is_some_and(|session| session.is_durable());
         if !durable {
             self.shared.counters.steered(1);
-            self.send_to(id, &next.reference, now);
+            self.send_to(id, next.reference.as_deref(), now);
         } else if self.can_be_offered(no) {
             self.shared.counters.steered(1);
             self.offer(no, next, now);
         }
         Some(())
+    }
+
+    /// What the server of this leaf has said of the nodes around a position. It is asked if need be.
+    fn look_around(&mut self, at: Point, purpose: Purpose, now: Now) -> Option<Arc<Surrounding>> {
+        match self
+            .shared
+            .leaves
+            .is_leaf()
+            .then(|| self.shared.places.look_around(at, purpose, now.mono))?
+        {
+            Lookout::Known(answer) => return Some(answer),
+            Lookout::Ask => self.turn.outputs.push_back(ShardAction::Hub(ToHub::Locate(at))),
+            Lookout::Awaited | Lookout::Unknown => {}
+        }
+        None
     }
 
     /// Notes that a client is sent on; false if too many are remembered.

@@ -33,6 +33,7 @@ use crate::shard::offline::queue_summary::Noted;
 pub use crate::shard::offline::restored::RestoredSession;
 use crate::shard::offline::restored::{self, damaged, readable};
 pub use crate::shard::publish::delayed::RestoredDelayed;
+use crate::shard::subscribe::dormant;
 use crate::shared::{LIFE_BITS, NodeShared};
 
 /// Subscriptions put into the router at once: some milliseconds' work under its lock.
@@ -164,6 +165,9 @@ pub fn routes<S: Store + ?Sized>(
         else {
             continue;
         };
+        if dormant::is_marked(store, session, &filter) {
+            continue;
+        }
         if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX) {
             // Whoever had it has it, even if it is taken.
             let _taken = shared.extensions.exclusive.claim(sole, session);

@@ -23,6 +23,7 @@
 //! | `receipts` | recognises a repeated QoS 2 PUBLISH, and handles PUBREL |
 //! | `refusal` | answers a PUBLISH that was not admitted |
 //! | `rules` | gives messages and events to SQL rules |
+//! | `set_options` | takes a PUBLISH to `$SETOPTS/` |
 //! | `signatures` | lets a publication wait for the verification of its signature |
 //! | `system_events` | the node's own status and event messages |
 //! | `unrouted` | replays what was accepted before the routes were known |
@@ -42,6 +43,7 @@ pub(super) mod publisher_id;
 mod receipts;
 mod refusal;
 mod rules;
+pub(super) mod set_options;
 pub(super) mod signatures;
 mod system_events;
 pub(super) mod unrouted;
@@ -59,6 +61,7 @@ use verge_mqtt_proto::{
 use verge_storage::Promise;
 
 use crate::admission::{Origin, Publication, Refusal, admit};
+use crate::keep_alive::OPTIONS_PREFIX;
 use crate::planner::Plan;
 use crate::rules::Interest;
 use crate::shard::Shard;
@@ -171,7 +174,14 @@ impl Shard {
         if self.is_named_otherwise(via.conn, publish) {
             let topic = self.rewritten_topic(via.conn, publish.topic.to_name());
             match Named::parse(topic, &self.shared, now) {
-                Some(Named { topic, delay: None }) => named = Some(topic),
+                Some(Named { topic, delay: None }) => {
+                    if self.shared.keep_alives.reserves(topic.as_str()) {
+                        return set_options::take(self, (via, no), publish, topic.as_str(), now);
+                    } else if topic.as_str().starts_with(OPTIONS_PREFIX) {
+                        self.shared.keep_alives.note_ignored();
+                    }
+                    named = Some(topic);
+                }
                 Some(Named { topic, delay: Some(delay) }) => {
                     return self.publish_later(via, no, publish, topic, delay, now);
                 }

@@ -153,6 +153,12 @@ impl Shard {
         if session.moving.is_importing() {
             self.journal.served(session, &self.shared, now);
         }
+        crate::shard::publish::set_options::note_client(
+            self,
+            id,
+            crate::keep_alive::KeepAliveMail::Connected,
+        );
+        self.wake_local(no);
         self.set_online(no, true);
         self.shared.counters.connect_accepted(1);
         self.mark_dirty(id);

@@ -56,10 +56,7 @@ pub(in crate::shard) struct PendingConnect {
 
 impl Shard {
     pub(in crate::shard) fn handle_connect(&mut self, id: ConnId, connect: &Connect<'_>, now: Now) {
-        if self.shutting_down {
-            return self.send_away(id, now);
-        }
-        if self.drain.is_on() {
+        if self.takes_nobody() {
             return self.turn_away(id, connect, now);
         }
         if self.shared.memory.is_full() {

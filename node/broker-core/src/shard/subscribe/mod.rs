@@ -1,6 +1,7 @@
 //! SUBSCRIBE and UNSUBSCRIBE (MQTT 5.0, 3.8 to 3.11).
 //!
-//! Owns the `Shard` fields `replays` and `filters`. Called by `dispatch` with packets, jobs and
+//! Owns the `Shard` fields `replays`, `filters`, `needs` and `unvisited`.
+//! Called by `dispatch` with packets, jobs and
 //! commits, by `session` for automatic subscriptions, and by `Shard::handle_writable` to resume
 //! retained messages. `connection`, `session`, `offline` and `handover` call it to add or remove
 //! router entries.
@@ -10,11 +11,15 @@
 //! | `auto` | subscriptions that every client gets on connecting |
 //! | `chunked` | applies a packet with many filters in chunks |
 //! | `nearby` | moves `$near` subscriptions, and sends stored warnings |
+//! | `needs` | what clients need beyond the unit's range |
+//! | `dormant` | `$local` subscriptions whose client has not connected here |
 //! | `retained` | sends retained messages to new subscriptions |
 
 mod auto;
 pub(super) mod chunked;
+pub(super) mod dormant;
 pub(super) mod nearby;
+pub(super) mod needs;
 pub(super) mod retained;
 
 use bytes::BytesMut;
@@ -199,6 +204,11 @@ impl Shard {
             return (code, None);
         }
         let v2x = &self.shared.extensions.v2x;
+        // Before MQTT 5.0 only a V2X message can give a position.
+        let is_v5 = self.conns.get(&via.conn).is_some_and(|conn| conn.version().is_v5());
+        if !is_v5 && !v2x.is_on() && filter.as_str().starts_with(NEAR_PREFIX) {
+            return (ReasonCode::ImplementationSpecificError, None);
+        }
         if v2x.is_on() && v2x.reserves(FilterParts::of(filter.as_str()).filter) {
             return (ReasonCode::NotAuthorized, None);
         }
@@ -339,6 +349,14 @@ impl Shard {
         subscription: Subscription,
     ) {
         let Some(subscriber) = self.subscriber(no, tag, filter, subscription) else { return };
+        let is_local = dormant::is_local(filter);
+        if is_local
+            && !subscriber.online
+            && (self.unvisited.contains(no) || dormant::is_marked(self.shared.store(), no, filter))
+        {
+            return dormant::mark(no, filter, &mut self.turn.batch);
+        }
+        self.note_circle(no, filter);
         if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX) {
             // A session that was restored, or comes from another node, has it even if it is taken.
             let _taken = self.shared.extensions.exclusive.claim(sole, no);
@@ -350,6 +368,9 @@ impl Shard {
             membership::review_later(self, no);
         }
         let outcome = self.shared.router.subscribe(filter, subscriber);
+        if is_local && !outcome.existed && self.config.mesh {
+            dormant::unmark(no, filter, &mut self.turn.batch);
+        }
         if self.config.mesh
             && let Some(route) = outcome.advertise.or_else(|| group(filter))
         {
@@ -371,10 +392,32 @@ impl Shard {
             membership::review_later(self, no);
         }
         let outcome = self.shared.router.unsubscribe(filter, no, tag);
+        if !outcome.existed && dormant::is_local(filter) {
+            dormant::unmark(no, filter, &mut self.turn.batch);
+        }
+        self.note_circle(no, filter);
         if self.config.mesh
             && let Some(route) = outcome.withdraw.or_else(|| group(filter))
         {
             self.turn.outputs.push_back(Output::Hub(HubMail::RemoveRoute(route)));
+        }
+    }
+
+    fn note_circle(&mut self, no: SessionNo, filter: &TopicFilter) {
+        if needs::is_encircled(filter)
+            && let Some(id) = self.sessions.get(&no).and_then(|session| session.conn)
+        {
+            self.needs.note_change(id);
+        }
+    }
+
+    /// A client has connected here, which is what its `$local` subscriptions mean from now on.
+    pub(in crate::shard) fn wake_local(&mut self, no: SessionNo) {
+        self.unvisited.remove(no);
+        let Some(session) = self.sessions.get(&no).filter(|_| self.config.mesh) else { return };
+        let local = session.subscriptions.iter().filter(|(filter, _)| dormant::is_local(filter));
+        for (filter, options) in Vec::from_iter(local.map(|(it, options)| (it.clone(), *options))) {
+            self.route(no, StreamTag::CONTROL, &filter, options);
         }
     }
 

@@ -9,6 +9,7 @@ use verge_mqtt_proto::session::{StreamTag, Subscription};
 use verge_mqtt_proto::{RetainHandling, TopicFilter};
 use verge_warnings::replay::{Occasion, Search};
 
+use super::needs;
 use crate::retained::RetainedValue;
 use crate::router::narrow::{Narrow, Whence};
 use crate::router::parts::NEAR_PREFIX;
@@ -76,6 +77,9 @@ impl Shard {
     /// A client has connected, perhaps with the subscriptions of an earlier connection.
     pub(in crate::shard) fn resume_nearby(&mut self, id: ConnId, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
+        if self.positions.of(id).is_some() || session.wanted().any(needs::is_encircled) {
+            self.needs.note_change(id);
+        }
         if session.subscriptions.len() == 0 && session.streams.is_none() {
             return;
         }
@@ -110,10 +114,9 @@ impl Shard {
     #[inline(never)]
     pub(in crate::shard) fn moved(&mut self, id: ConnId, now: Now) {
         self.steering.moved(id);
-        let (Some(&no), Some(at)) = (self.positions.followed.get(&id), self.positions.of(id))
-        else {
-            return;
-        };
+        let Some(at) = self.positions.of(id) else { return };
+        needs::moved(self, id, at);
+        let Some(&no) = self.positions.followed.get(&id) else { return };
         let from = self.shared.places.of_follower(no);
         if self.shared.places.follow(no, id, at) && self.shared.extensions.v2x.is_on() {
             let has_resumed = self.positions.resumed.contains(&id);
