@@ -299,7 +299,8 @@ impl Node {
             hub,
         };
         #[cfg(feature = "signatures")]
-        crate::signatures::serve(&config.signatures, trust, &shared, &mailboxes, &alarm)?;
+        let signatures =
+            crate::signatures::serve(&config.signatures, trust, &shared, &mailboxes, &alarm)?;
         access.serve(Arc::clone(&mailboxes.shards));
         let view = Arc::new(ArcSwap::from_pointee(MeshView::default()));
 
@@ -416,6 +417,8 @@ impl Node {
         };
         let doorman = doors.doorman.clone();
         let listeners = Listeners::start_with(config.clone(), source, doors, listeners, live);
+        #[cfg(feature = "signatures")]
+        let listeners = listeners.with_signatures(signatures);
         let listeners = Arc::new(
             listeners
                 .with_fleet(Arc::clone(&fleet), tuned.tuner())

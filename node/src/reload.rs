@@ -105,6 +105,9 @@ struct State {
     guard: Option<Arc<Guard>>,
     /// The SQL rules, which are read again too.
     rules: Option<Arc<crate::rules::Rules>>,
+    /// The authorities of V2X messages, which are read again too.
+    #[cfg(feature = "signatures")]
+    signatures: Option<crate::signatures::Signatures>,
     tuner: Option<Tuner>,
     /// Told when the listeners' addresses change.
     hub: Option<HubMailbox>,
@@ -148,6 +151,8 @@ impl Listeners {
             links: None,
             guard: None,
             rules: None,
+            #[cfg(feature = "signatures")]
+            signatures: None,
             tuner: None,
             hub: None,
             address_problems: Vec::new(),
@@ -183,6 +188,12 @@ impl Listeners {
     pub(crate) fn with_fleet(self, fleet: Arc<Fleet>, tuner: Tuner) -> Self {
         self.state.lock().tuner = Some(tuner);
         Self { fleet: Some(fleet), ..self }
+    }
+
+    #[cfg(feature = "signatures")]
+    pub(crate) fn with_signatures(self, signatures: Option<crate::signatures::Signatures>) -> Self {
+        self.state.lock().signatures = signatures;
+        self
     }
 
     pub(crate) fn with_hub(self, hub: HubMailbox) -> Self {
@@ -286,12 +297,15 @@ impl Listeners {
             .fold((0, 0), |(taken, places), (more, seats)| (taken + more, places + seats))
     }
 
-    /// The validity of the certificates that listeners and mesh links use.
+    /// The validity of the certificates that listeners, mesh links and V2X signatures use.
     #[must_use]
     pub fn expiries(&self) -> Vec<Expiry> {
         let state = self.state.lock();
         let mesh = state.links.as_ref().map(Links::expiries).unwrap_or_default();
-        [state.listener_expiries(), mesh].concat()
+        let all = state.listener_expiries().into_iter().chain(mesh);
+        #[cfg(feature = "signatures")]
+        let all = all.chain(state.signatures.iter().flat_map(|it| it.expiries.clone()));
+        all.collect()
     }
 
     /// Whether clients are refused whatever their listeners allow: for lack of files, or of memory.
@@ -401,6 +415,9 @@ impl State {
         if let Some(rules) = &self.rules {
             rules.catalog().check(&wanted.rules).map_err(ReloadError::Access)?;
         }
+        #[cfg(feature = "signatures")]
+        let trust = crate::signatures::load(&next.signatures)
+            .map_err(|it| ReloadError::Access(it.to_string()))?;
         // The first authorities of clients start with the downloaded lists, as at startup.
         if let Some(check) = material.as_ref().and_then(Material::revocation)
             && self.live.as_ref().is_none_or(|live| live.revocation().is_none())
@@ -455,6 +472,11 @@ impl State {
             });
         }
         self.live = live;
+        #[cfg(feature = "signatures")]
+        if let Some(signatures) = &mut self.signatures {
+            signatures.replace(trust);
+            done.changed.push("V2X authorities were read again".to_owned());
+        }
         if let Some(tune) = tune {
             tune();
         }

@@ -126,7 +126,9 @@ fn a_node_that_is_told_to_end_gives_its_sessions_away_first() {
     let mut a = site.mesh_node("a", "rsu", &[]).started();
     let b = site.mesh_node("b", "rsu", &[&a]).started();
     linked(&[&a, &b]);
-    let mut vehicle = Vehicle::new(Client::v5("v"), &a);
+    let mut steered = Client::v5("v");
+    steered.asks = &[("verge-steer", "1")];
+    let mut vehicle = Vehicle::new(steered, &a);
     let mut operator = Client::v5("operator");
     operator.connect(b.mqtt);
     routed(&b, "fleet", &a);

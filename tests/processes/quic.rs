@@ -157,7 +157,9 @@ fn quic_connections_end_as_mqtt_says_and_in_order() {
 
 #[test]
 fn quic_clients_hear_that_the_node_goes_down() {
-    let mut road = Road::started();
+    let mut road = Road::new();
+    road.node.args(["--set", "shutdown.redirect=all"]);
+    road.node.start();
     // On whatever shard they are.
     let mut clients = ["a", "b", "c", "d"]
         .map(|name| Talk::with(road.script("quic_scenarios", &["going_down", name])));

@@ -5,7 +5,9 @@ use serde_json::{Value, json};
 use verge_model::Role;
 
 use crate::topology::{AddedAuth, AddedMesh, AddedRetained};
-use crate::vehicles::{self, AddedAdmin, AddedListener, AddedSession, AddedShutdown};
+use crate::vehicles::{
+    self, AddedAdmin, AddedListener, AddedSession, AddedShutdown, AddedWarnings,
+};
 use crate::{Config, ConfigError};
 
 /// One field for each section, with a struct of its added keys. A released section may appear here too.
@@ -18,6 +20,8 @@ pub struct Added {
     pub session: AddedSession,
     /// `[admin]`
     pub admin: AddedAdmin,
+    /// `[warnings]`
+    pub warnings: AddedWarnings,
     /// `[shutdown]`
     pub shutdown: AddedShutdown,
     /// `[auth]`
@@ -43,6 +47,7 @@ impl Added {
             listeners: Vec::new(),
             session: <_>::default(),
             admin: <_>::default(),
+            warnings: <_>::default(),
             shutdown: <_>::default(),
             auth: <_>::default(),
             retained: <_>::default(),

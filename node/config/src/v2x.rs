@@ -162,6 +162,7 @@ pub fn compile(config: &Config) -> Result<V2x, ConfigError> {
     (settings.stored_max, settings.per_principal_max) =
         (warnings.stored_max, warnings.per_principal_max);
     settings.roles.clone_from(&warnings.roles);
+    settings.renewal_period_max = signatures.repeated_age_max.0.0 / 2;
     let mut v2x = config.v2x.compile()?.with_warnings(settings);
     v2x.signed = SignedTopics::new(
         filters("signatures.verify", &signatures.verify)?,

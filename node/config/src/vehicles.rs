@@ -181,6 +181,14 @@ impl AddedSession {
     }
 }
 
+/// The added keys of `[warnings]`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AddedWarnings {
+    /// The roles of clients that relay the signed messages of other stations.
+    pub gateway_roles: Vec<String>,
+}
+
 /// The added keys of `[shutdown]`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use crate::function::Call;
 use crate::queue::Queue;
+use crate::sender::Sender;
 
 /// Lines of the log that are kept.
 const LOG_LINES_MAX: usize = 200;
@@ -21,7 +22,7 @@ pub enum Count {
     Failed,
     /// Calls that did not run: the queue was full, the chain too long or their sender suspended.
     Dropped,
-    /// Outputs that its permissions, a validation or a full disk refused.
+    /// Outputs that its permissions, a validation or a full disk refused, and calls that found the state full.
     Denied,
     /// Outputs of the calls that succeeded.
     Outputs,
@@ -89,10 +90,12 @@ impl Activity {
         self.offer_for(&call.client_id.clone(), call)
     }
 
-    /// The same within the share of `sender`, whose message or event has led to the call.
+    /// The same within the share of `sender`: the ClientId or [author](verge_model::ClientKey::author)
+    /// whose message or event has led to the call.
     pub fn offer_for(&self, sender: &str, call: Call) -> bool {
         let mut queue = self.queue.lock();
-        let (was_empty, (waits, dropped)) = (queue.len() == 0, queue.push(sender, call));
+        let (was_empty, (waits, dropped)) =
+            (queue.len() == 0, queue.push(Sender::new(sender), call));
         drop(queue);
         self.add(Count::Dropped, dropped);
         if was_empty {
@@ -101,7 +104,7 @@ impl Activity {
         waits
     }
 
-    pub(crate) fn take(&self) -> Option<Call> {
+    pub(crate) fn take(&self) -> Option<(Sender, Call)> {
         self.queue.lock().pop()
     }
 

@@ -13,6 +13,7 @@ use wasmi::{Error, Extern, Linker, Memory, StoreLimits, TrapCode};
 
 use crate::function::{Call, Function};
 use crate::runner::Report;
+use crate::sender::Sender;
 use crate::state::{KEY_BYTES_MAX, State, VALUE_BYTES_MAX};
 
 /// The name of the module of all imports.
@@ -49,6 +50,7 @@ pub(crate) struct Host {
     pub(crate) limits: StoreLimits,
     pub(crate) state: State,
     pub(crate) call: Call,
+    pub(crate) sender: Sender,
     pub(crate) now: u64,
     pub(crate) report: Report,
     pub(crate) output_bytes: usize,
@@ -142,7 +144,7 @@ pub(crate) fn link(linker: &mut Linker<Host>) -> Result<(), Error> {
 }
 
 fn get(mut caller: Caller<'_>, field: u32, to: Span) -> Result<i32, Error> {
-    let Host { call, node, function, .. } = caller.data();
+    let Host { call, sender, node, function, .. } = caller.data();
     let text = |text: &str| Bytes::copy_from_slice(text.as_bytes());
     let value = match field {
         0 => call.trigger.name().into(),
@@ -151,6 +153,8 @@ fn get(mut caller: Caller<'_>, field: u32, to: Span) -> Result<i32, Error> {
         3 => text(&call.client_id),
         4 => text(node),
         5 => text(&function.spec().config),
+        6 => text(sender.principal().unwrap_or_default()),
+        7 => text(sender.realm().unwrap_or_default()),
         _ => return charge(&mut caller, 0).map(|()| INVALID),
     };
     // The fields are copied here however little room the guest has.
@@ -251,7 +255,12 @@ fn kv_set(
     }
     let host = caller.data_mut();
     let expires_at = (ttl_secs > 0).then(|| host.now + u64::from(ttl_secs) * 1_000);
-    let fits = !host.may_change(&key) || host.state.set(key, value, expires_at, is_durable);
+    let by = host.sender.levels();
+    let fits = !host.may_change(&key) || host.state.set(by, key, value, expires_at, is_durable);
+    if !fits && host.report.denials.is_empty() {
+        let who = one_line(host.sender.principal().unwrap_or(&host.call.client_id).as_bytes());
+        host.report.denials.push(format!("the state is full for {who:?}"));
+    }
     Ok(if fits { OK } else { FULL })
 }
 

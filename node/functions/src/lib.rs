@@ -9,6 +9,7 @@
 //! | the queue, counts and log | `activity`, `queue` |
 //! | timers and idle instances | `runner` |
 //! | senders whose calls keep trapping | `suspensions` |
+//! | who has caused a call, and its share of the state | `sender`, `shares` |
 //! | one instance and its limits | `sandbox` |
 //! | the guest interface | `host`, `state`, `durable` |
 //! | the imports that compilers add | `wasi`, `assemblyscript` |
@@ -21,6 +22,8 @@ mod host;
 mod queue;
 mod runner;
 mod sandbox;
+mod sender;
+mod shares;
 mod state;
 mod suspensions;
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! The waiting calls of a function, with start-time fair queuing by sender and fuel.
 //!
 //! Calls run in their order of arrival until a sender is a turn ahead of the others. A full queue
-//! drops calls of the sender with the most waiting.
+//! drops calls of the principal with the most waiting, and there of the client with the most.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::hash::{BuildHasher as _, RandomState};
 
 use crate::function::Call;
+use crate::sender::{Levels, Sender};
 
 /// Most calls that wait, and most bytes of them.
 const CALLS_MAX: usize = 1_024;
@@ -17,7 +17,8 @@ const TURN_FUEL: u64 = 1_000_000;
 
 #[derive(Default)]
 pub(crate) struct Queue {
-    hasher: RandomState,
+    /// The shares of principals, by their hashes.
+    principals: BTreeMap<u64, usize>,
     /// By the hash of the sender. None is empty.
     lanes: BTreeMap<u64, Lane>,
     /// The senders by their [`Lane::place`].
@@ -32,6 +33,8 @@ pub(crate) struct Queue {
 
 #[derive(Default)]
 struct Lane {
+    sender: Sender,
+    principal: u64,
     /// With their numbers of arrival.
     calls: VecDeque<(u64, Call)>,
     bytes: usize,
@@ -55,38 +58,53 @@ impl Queue {
     }
 
     /// Returns whether the call waits now, and how many calls were dropped.
-    pub(crate) fn push(&mut self, sender: &str, call: Call) -> (bool, usize) {
-        let (sender, size, mut dropped) = (self.hasher.hash_one(sender), size_of_call(&call), 0);
+    pub(crate) fn push(&mut self, sender: Sender, call: Call) -> (bool, usize) {
+        let (by, size, mut dropped) = (sender.levels(), size_of_call(&call), 0);
         while self.calls == CALLS_MAX || self.bytes + size > BYTES_MAX {
-            let own = self.lanes.get(&sender).map_or(0, Lane::share) + share(1, size);
             dropped += 1;
-            let Some(other) = self.largest_above(own) else { return (false, dropped) };
+            let Some(other) = self.larger(by, share(1, size)) else { return (false, dropped) };
             self.remove(other, VecDeque::pop_back);
         }
         let arrival = self.arrivals;
         (self.arrivals, self.calls, self.bytes) = (arrival + 1, self.calls + 1, self.bytes + size);
-        self.change(sender, |lane| {
+        *self.principals.entry(by.principal).or_default() += share(1, size);
+        self.change(by.client, |lane| {
+            (lane.sender, lane.principal) = (sender, by.principal);
             lane.calls.push_back((arrival, call));
             lane.bytes += size;
         });
         (true, dropped)
     }
 
-    /// The sender with the largest share, if that exceeds `own` by a call or more.
-    fn largest_above(&self, own: usize) -> Option<u64> {
-        let least = own + share(1, 0);
-        // Spares the search in a flood: every other lane has a call.
+    /// The client that gives way to one that asks for `more`: the largest of a principal that has a
+    /// call more than its own would, or else one of its own principal that has.
+    fn larger(&self, by: Levels, more: usize) -> Option<u64> {
+        let largest_of = |principal: u64| {
+            let own = self.lanes.iter().filter(|(_, lane)| lane.principal == principal);
+            own.max_by_key(|(_, lane)| lane.share())
+        };
+        let own = self.principals.get(&by.principal).copied().unwrap_or(0);
+        let least = own + more + share(1, 0);
+        // The first conditions spare the searches in a flood: every other lane has a call.
+        if share(self.calls, self.bytes) - own >= least
+            && let Some((other, held)) = self.principals.iter().max_by_key(|(_, held)| **held)
+            && *held >= least
+        {
+            return largest_of(*other).map(|(client, _)| *client);
+        }
+        let least = self.lanes.get(&by.client).map_or(0, Lane::share) + more + share(1, 0);
         if share(self.calls + 1 - self.lanes.len(), self.bytes) < least {
             return None;
         }
-        let (sender, lane) = self.lanes.iter().max_by_key(|(_, lane)| lane.share())?;
-        (lane.share() >= least).then_some(*sender)
+        let (client, lane) = largest_of(by.principal)?;
+        (lane.share() >= least).then_some(*client)
     }
 
-    pub(crate) fn pop(&mut self) -> Option<Call> {
-        let (&(turn, _), &sender) = self.order.first_key_value()?;
-        (self.turn, self.last) = (turn, Some(sender));
-        self.remove(sender, VecDeque::pop_front)
+    pub(crate) fn pop(&mut self) -> Option<(Sender, Call)> {
+        let (&(turn, _), &client) = self.order.first_key_value()?;
+        (self.turn, self.last) = (turn, Some(client));
+        let sender = self.lanes.get(&client)?.sender.clone();
+        Some((sender, self.remove(client, VecDeque::pop_front)?))
     }
 
     /// Charges the sender of the last call taken. One without waiting calls keeps no debt.
@@ -101,10 +119,16 @@ impl Queue {
         sender: u64,
         end: impl FnOnce(&mut VecDeque<(u64, Call)>) -> Option<(u64, Call)>,
     ) -> Option<Call> {
+        let principal = self.lanes.get(&sender)?.principal;
         let (_, call) = self.change(sender, |lane| {
             end(&mut lane.calls).inspect(|(_, call)| lane.bytes -= size_of_call(call))
         })?;
         (self.calls, self.bytes) = (self.calls - 1, self.bytes - size_of_call(&call));
+        let held = self.principals.entry(principal).or_default();
+        *held -= share(1, size_of_call(&call));
+        if *held == 0 {
+            self.principals.remove(&principal);
+        }
         Some(call)
     }
 
@@ -138,19 +162,27 @@ mod tests {
 
     fn push(queue: &mut Queue, sender: char, bytes: usize) -> (bool, usize) {
         let call = Call { topic: sender.into(), payload: vec![0; bytes].into(), ..<_>::default() };
-        queue.push(&sender.to_string(), call)
+        queue.push(Sender::new(&sender.to_string()), call)
     }
 
     #[test]
     fn cheap_calls_keep_their_order_and_overtake_a_costly_sender() {
         let (mut queue, mut order) = (Queue::default(), String::new());
         "XXaaXbab".chars().for_each(|sender| assert_eq!(push(&mut queue, sender, 0), (true, 0)));
-        while let Some(call) = queue.pop() {
+        while let Some((_, call)) = queue.pop() {
             queue.charge(if call.topic == "X" { TURN_FUEL } else { 1_000 });
             order += &call.topic;
         }
         assert_eq!(order, "XaababXX");
         assert_eq!((queue.calls, queue.bytes, queue.lanes.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn security_a_principal_with_many_client_ids_gives_way_to_another() {
+        let mut queue = Queue::default();
+        let mut push = |author: String| queue.push(Sender::new(&author), Call::default());
+        assert_eq!((0..2_000).filter(|it| push(format!("{it}\0flood")).0).count(), CALLS_MAX);
+        assert!((0..400).all(|_| push("0\0car".into()) == (true, 1)));
     }
 
     #[test]

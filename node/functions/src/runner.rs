@@ -12,6 +12,7 @@ use crate::durable::StateChanges;
 use crate::function::{Call, Function, Trigger};
 use crate::host::one_line;
 use crate::sandbox::{Sandbox, compile};
+use crate::sender::Sender;
 use crate::state::State;
 use crate::suspensions::{SUSPENSION_MS, Suspensions, TRAPS_MAX};
 
@@ -135,18 +136,18 @@ impl Runner {
         let tick = period.filter(|period| is_over(self.last_tick, *period)).map(|period| {
             // Ticks keep their phase, and those that were missed are skipped.
             self.last_tick = now - now.saturating_sub(self.last_tick) % period;
-            Call::default()
+            (Sender::default(), Call::default())
         });
         let activity = self.function.activity();
-        let runs = |call: &Call| {
-            let is_dropped = self.suspensions.drops(call, now);
+        let runs = |(sender, call): &(Sender, Call)| {
+            let is_dropped = self.suspensions.drops(sender, call, now);
             activity.add(Count::Dropped, is_dropped.into());
             !is_dropped
         };
-        if let Some(call) =
+        if let Some((sender, call)) =
             tick.into_iter().chain(std::iter::from_fn(|| activity.take())).find(runs)
         {
-            return Some(self.call(call, now));
+            return Some(self.run(sender, call, now));
         }
         if self.compiled.is_some() && is_over(self.last_call, IDLE_MS) {
             (self.sandbox, self.compiled) = (None, None);
@@ -164,15 +165,25 @@ impl Runner {
     }
 
     /// Runs one call, and counts and logs it. A call that fails has no effects and changes no state.
-    pub fn call(&mut self, mut call: Call, now: u64) -> Report {
+    pub fn call(&mut self, call: Call, now: u64) -> Report {
+        self.run(Sender::new(&call.client_id), call, now)
+    }
+
+    /// The same for the message of an [author](verge_model::ClientKey::author).
+    #[doc(hidden)]
+    pub fn call_for(&mut self, author: &str, call: Call, now: u64) -> Report {
+        self.run(Sender::new(author), call, now)
+    }
+
+    fn run(&mut self, sender: Sender, mut call: Call, now: u64) -> Report {
         (self.last_call, self.was_tick) = (now, call.trigger == Trigger::Timer);
         self.state.commit();
         self.state.expire(now);
-        let (sender, is_new) = (self.suspensions.sender(&call), self.sandbox.is_none());
+        let (suspect, is_new) = (self.suspensions.suspect(&sender, &call), self.sandbox.is_none());
         let mut report = Report { error: self.instantiate(now).err(), ..Report::default() };
         let mut has_returned = false;
         if let Some(sandbox) = &mut self.sandbox {
-            (report, has_returned) = sandbox.call(&mut call, &mut self.state, now);
+            (report, has_returned) = sandbox.call(sender, &mut call, &mut self.state, now);
         }
         if report.error.is_some() {
             report.effects.clear();
@@ -181,8 +192,8 @@ impl Runner {
             self.sandbox.take_if(|it| !has_returned || is_new && it.has_initial_state);
         }
         if has_returned {
-            self.suspensions.note_return(sender);
-        } else if self.suspensions.note_trap(sender, now) {
+            self.suspensions.note_return(suspect);
+        } else if self.suspensions.note_trap(suspect, now) {
             let (who, secs) = (one_line(call.client_id.as_bytes()), SUSPENSION_MS / 1_000);
             let kind = call.trigger.name();
             report.logs.push(format!("{kind} calls of {who:?} are suspended for {secs} s after {TRAPS_MAX} traps in a row"));

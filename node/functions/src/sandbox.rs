@@ -11,6 +11,7 @@ use wasmi::{
 use crate::function::{Call, Function};
 use crate::host::{self, Host, one_line};
 use crate::runner::Report;
+use crate::sender::Sender;
 use crate::state::State;
 use crate::{Result, assemblyscript, wasi};
 
@@ -59,6 +60,7 @@ impl Sandbox {
             is_initializing: true,
             line: Vec::new(),
             call: Call::default(),
+            sender: Sender::default(),
             now,
             report: Report::default(),
             output_bytes: 0,
@@ -76,8 +78,15 @@ impl Sandbox {
     }
 
     /// Runs one call. Returns its report, and whether the instance can be used again.
-    pub(crate) fn call(&mut self, call: &mut Call, state: &mut State, now: u64) -> (Report, bool) {
+    pub(crate) fn call(
+        &mut self,
+        sender: Sender,
+        call: &mut Call,
+        state: &mut State,
+        now: u64,
+    ) -> (Report, bool) {
         let host = self.store.data_mut();
+        host.sender = sender;
         (host.call, host.state) = (std::mem::take(call), std::mem::take(state));
         (host.now, host.output_bytes) = (now, 0);
         let outcome = guarded(|| {

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::durable::{StateChanges, entry_of, row_of};
+use crate::sender::Levels;
+use crate::shares::{Charge, Shares};
 
 pub(crate) const KEY_BYTES_MAX: usize = 256;
 pub(crate) const VALUE_BYTES_MAX: usize = 64 << 10;
-const BYTES_MAX: usize = 1 << 20;
 
 /// What an entry counts beyond its key and value.
 const ENTRY_BYTES: usize = 64;
@@ -19,13 +20,14 @@ struct Entry {
     /// Milliseconds since 1970.
     expires_at: Option<u64>,
     is_durable: bool,
+    charge: Charge,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
     entries: BTreeMap<Bytes, Entry>,
     by_expiry: BTreeSet<(u64, Bytes)>,
-    bytes: usize,
+    shares: Shares,
     /// What the keys that the present call has changed held before it.
     undo: BTreeMap<Bytes, Option<Entry>>,
     /// Durable entries that have expired. Their rows go with the next change of any.
@@ -34,28 +36,26 @@ pub(crate) struct State {
 
 impl State {
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.shares.bytes()
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.entries.get(key).map(|entry| entry.value.clone())
     }
 
-    /// Returns false, and changes nothing, if the state would be too large.
+    /// Returns false, and changes nothing, if the sender has no room.
     pub(crate) fn set(
         &mut self,
+        by: Levels,
         key: Bytes,
         value: Bytes,
         expires_at: Option<u64>,
         is_durable: bool,
     ) -> bool {
-        let freed = self.entries.get(&key).map_or(0, |old| size(&key, old));
-        let entry = Entry { value, expires_at, is_durable };
-        let fits = self.bytes - freed + size(&key, &entry) <= BYTES_MAX;
-        if fits {
-            self.change(key, Some(entry));
-        }
-        fits
+        let old = self.entries.get(&key).map(|it| it.charge);
+        let Some(charge) = self.shares.admit(by, size(&key, &value), old) else { return false };
+        self.change(key, Some(Entry { value, expires_at, is_durable, charge }));
+        true
     }
 
     pub(crate) fn delete(&mut self, key: Bytes) {
@@ -77,10 +77,11 @@ impl State {
     }
 
     pub(crate) fn restore(&mut self, key: &Bytes, row: &[u8]) {
-        self.replace(
-            key,
-            entry_of(row).map(|(value, expires_at)| Entry { value, expires_at, is_durable: true }),
-        );
+        let entry = entry_of(row).map(|(value, expires_at)| {
+            let charge = Charge::restored(size(key, &value));
+            Entry { value, expires_at, is_durable: true, charge }
+        });
+        self.replace(key, entry);
     }
 
     /// What the present call has changed of the durable entries, if anything.
@@ -124,13 +125,13 @@ impl State {
     fn replace(&mut self, key: &Bytes, entry: Option<Entry>) -> Option<Entry> {
         let old = self.entries.remove(key);
         if let Some(old) = &old {
-            self.bytes -= size(key, old);
+            self.shares.remove(old.charge);
             if let Some(at) = old.expires_at {
                 self.by_expiry.remove(&(at, key.clone()));
             }
         }
         if let Some(entry) = entry {
-            self.bytes += size(key, &entry);
+            self.shares.add(entry.charge);
             self.by_expiry.extend(entry.expires_at.map(|at| (at, key.clone())));
             self.entries.insert(key.clone(), entry);
         }
@@ -138,6 +139,6 @@ impl State {
     }
 }
 
-fn size(key: &[u8], entry: &Entry) -> usize {
-    key.len() + entry.value.len() + ENTRY_BYTES
+fn size(key: &[u8], value: &[u8]) -> usize {
+    key.len() + value.len() + ENTRY_BYTES
 }

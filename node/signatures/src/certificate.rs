@@ -130,6 +130,11 @@ impl<'a> Certificate<'a> {
 }
 
 impl Trusted {
+    /// Of one certificate: whether both have it as a root, or both under its issuers.
+    pub(crate) fn has_chain_of(&self, other: &Self) -> bool {
+        self.grants.len() == other.grants.len()
+    }
+
     pub(crate) fn has_signed(&self, data: &[u8], signature: &Element<'_>) -> bool {
         signature.curve == self.curve && self.key.verifies(data, &self.hash, signature)
     }

@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lru::LruCache;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use verge_model::LatLon;
-use verge_v2x::{Frame, PAYLOAD_BYTES_MAX, Signer, Unverified, Verdict};
+use verge_v2x::{Frame, Kind, PAYLOAD_BYTES_MAX, Signer, Unverified, Verdict};
 
 use self::certificate::{Trusted, id_of};
 use self::permissions::{DENM, IVIM, MAPEM, application_of};
@@ -30,7 +30,7 @@ pub use self::trust::{Trust, TrustError};
 /// Verifies messages, on any number of threads.
 #[derive(Debug)]
 pub struct Verifier {
-    trust: Trust,
+    trust: RwLock<Trust>,
     age_max: Duration,
     repeated_age_max: Duration,
     stations: Mutex<LruCache<Signer, Arc<Trusted>>>,
@@ -46,7 +46,17 @@ impl Verifier {
         repeated_age_max: Duration,
         cache_max: NonZeroUsize,
     ) -> Self {
-        Self { trust, age_max, repeated_age_max, stations: LruCache::new(cache_max).into() }
+        let (trust, stations) = (trust.into(), LruCache::new(cache_max).into());
+        Self { trust, age_max, repeated_age_max, stations }
+    }
+
+    /// Trusts other certificates from now on. If any has lost trust, stations must present theirs again.
+    pub fn set_trust(&self, next: Trust) {
+        let mut trust = self.trust.write();
+        if !trust.is_within(&next) {
+            self.stations.lock().clear();
+        }
+        *trust = next;
     }
 
     /// Verifies a payload at `now`, in milliseconds since 1970.
@@ -85,7 +95,9 @@ impl Verifier {
         {
             return Ok(station);
         }
-        let station = Arc::new(self.trust.admit(certificate).ok_or(Unverified::Untrusted)?);
+        // The lock keeps a station of an authority that has just lost trust out of the cache.
+        let trust = self.trust.read();
+        let station = Arc::new(trust.admit(certificate).ok_or(Unverified::Untrusted)?);
         self.stations.lock().put(id, Arc::clone(&station));
         Ok(station)
     }
@@ -99,7 +111,7 @@ impl Verifier {
     }
 }
 
-/// The message is decoded only if the certificate limits its cause or its position.
+/// The message is decoded only if the certificate limits its cause, its provider or its region.
 fn permits(
     station: &Trusted,
     (application, location): (u64, Option<LatLon>),
@@ -111,15 +123,22 @@ fn permits(
     else {
         return false;
     };
-    if !permission.limits_causes() && station.regions.is_empty() {
+    let provider = permission.provider();
+    if !permission.limits_causes() && provider.is_none() && station.regions.is_empty() {
         return true;
     }
     // As the broker reads it. The message alone could pass for the headers of another.
-    let summary = verge_v2x::decode(payload, now).ok().map(|it| it.summary);
-    let position = summary.and_then(|it| it.position).or(location);
+    let decoded = verge_v2x::decode(payload, now).ok();
+    let summary = decoded.as_ref().map(|it| it.summary);
     let allows_cause = match summary.and_then(|it| it.warning) {
         Some(warning) => warning.cause.is_none_or(|it| permission.allows_cause(it)),
         None => application != DENM,
     };
-    allows_cause && position.is_none_or(|at| station.regions.iter().all(|it| it.holds(at)))
+    let is_of_provider =
+        provider.is_none() || provider == decoded.and_then(|it| it.site).map(|it| it.provider());
+    // The region limits where the sender is (IEEE 1609.2, 5.2.3.2.2), and a CAM says that as well.
+    let location = location.and_then(|it| LatLon::new(it.lat, it.lon).ok());
+    let stated = summary.filter(|it| location.is_none() || it.kind == Kind::Cam);
+    let mut places = location.into_iter().chain(stated.and_then(|it| it.position));
+    allows_cause && is_of_provider && places.all(|at| station.regions.iter().all(|it| it.holds(at)))
 }

@@ -53,6 +53,16 @@ impl Permission {
             && !matches!(self.specific[..], [] | [0, ..] | [_, 0xff, 0xff, 0xff, ..])
     }
 
+    /// The only service provider whose IVIMs it may sign (ETSI TS 103 301, 7.4.3.2).
+    pub(crate) fn provider(&self) -> Option<u32> {
+        match self.specific[..] {
+            [1..=u8::MAX, high, middle, low, ..] if self.application == IVIM => {
+                Some(u32::from_be_bytes([0, high, middle, low]))
+            }
+            _ => None,
+        }
+    }
+
     pub(crate) fn allows_cause(&self, cause: u8) -> bool {
         let is_set = |place: usize| {
             self.specific.get(1 + place / 8).is_some_and(|bits| bits << (place % 8) >= 0x80)

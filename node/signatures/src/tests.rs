@@ -45,6 +45,7 @@ fn knowing(payload: &[u8]) -> (Verifier, Arc<Trusted>, u64) {
 fn a_captured_cam_is_valid_at_its_time_only() {
     for payload in [CAR, ROADSIDE_UNIT].map(|it| hex::decode(it).unwrap()) {
         let (verifier, station, time) = knowing(&payload);
+        assert_eq!(verge_v2x::signed_at(&payload), Some(time));
         let verdicts = [time, time - 2_001, time + 2_001, station.validity.end]
             .map(|now| verifier.verify(&payload, now));
         let stale = Err(Unverified::Stale);

@@ -63,6 +63,11 @@ impl Trust {
         self.0.iter().map(|(id, it)| (*id, it.validity.end))
     }
 
+    /// Whether another has each of these certificates, and so trusts every station that these do.
+    pub(crate) fn is_within(&self, other: &Self) -> bool {
+        self.0.iter().all(|(id, it)| other.0.get(id).is_some_and(|same| same.has_chain_of(it)))
+    }
+
     /// The certificate of a station, if one of these has issued it.
     pub(crate) fn admit(&self, certificate: Certificate<'_>) -> Option<Trusted> {
         let issuer = self.0.get(&certificate.issuer?).filter(|_| !certificate.is_authority())?;

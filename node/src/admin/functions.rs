@@ -65,6 +65,10 @@ pub(super) struct FunctionTest {
     topic: String,
     #[serde(default)]
     client_id: String,
+    /// The verified user name of the publisher.
+    #[serde(default)]
+    principal: String,
+    realm: Option<String>,
     #[serde(default)]
     payload: String,
     /// The payload in hexadecimal, in place of `payload`.
@@ -232,7 +236,8 @@ pub(super) async fn remove(State(admin): Shared, Path(name): Path<String>) -> Ch
 #[utoipa::path(post, path = "/api/v1/function-test", tag = "functions", request_body = FunctionTest,
     responses((status = OK, body = TrialReport)))]
 pub(super) async fn test(Body(test): Body<FunctionTest>) -> Result<Json<TrialReport>, ApiError> {
-    let FunctionTest { topic, client_id, payload, payload_hex, timer, function } = test;
+    let FunctionTest { topic, client_id, principal, realm, payload, payload_hex, timer, function } =
+        test;
     let payload = match payload_hex {
         Some(text) => {
             hex::decode(text.trim()).map_err(|cause| invalid(format!("payload_hex: {cause}")))?
@@ -248,8 +253,11 @@ pub(super) async fn test(Body(test): Body<FunctionTest>) -> Result<Json<TrialRep
     };
     let call = if timer { Call::default() } else { message };
     let (module, spec) = function.parse().map_err(invalid)?;
-    let report =
-        blocking(move || Trial::new("test", spec, module).map(|mut it| it.call(call))).await?;
+    let report = blocking(move || {
+        Trial::new("test", spec, module)
+            .map(|mut it| it.call_as(&principal, realm.as_deref(), call))
+    })
+    .await?;
     report.map(Json).map_err(invalid)
 }
 

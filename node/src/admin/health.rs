@@ -57,7 +57,7 @@ impl Admin {
             .chain(unread)
             .chain(full)
             .chain(self.shared.extensions.v2x.warnings.is_full().then(|| {
-                "v2x: warnings.stored_max is reached: new warnings are refused".to_owned()
+                "v2x: warnings.stored_max is reached: new warnings are refused beyond a share for each realm".to_owned()
             }))
             .chain(super::catch_up::warning(self.shared.catch_up()))
             .chain(super::custody::warnings(self))

@@ -31,6 +31,7 @@ pub(crate) mod rules;
 mod scrape;
 mod sessions;
 mod settings;
+mod sites;
 pub mod storage;
 mod things;
 mod topics;
@@ -189,6 +190,7 @@ fn api() -> Api {
         .merge(queues::routes())
         .merge(files::routes())
         .merge(things::routes())
+        .merge(sites::routes())
         .merge(warnings::routes())
         .merge(access::routes())
 }

@@ -32,7 +32,10 @@ pub(super) fn shared(config: &Config, seed: u64) -> SharedSettings {
 }
 
 /// What goes beyond the standard, on a node with so many shards.
-pub(super) fn extensions(config: &Config, shards: u16) -> Result<Extensions, ConfigError> {
+pub(super) fn extensions(
+    config: &verge_config::internal::Configuration,
+    shards: u16,
+) -> Result<Extensions, ConfigError> {
     let topic_metrics = TopicMetrics::default();
     for topic in counted_topics(config)? {
         // One that is written twice is counted once.
@@ -60,7 +63,8 @@ pub(super) fn extensions(config: &Config, shards: u16) -> Result<Extensions, Con
             shard_rate_max: config.events.rate_max.div_ceil(u32::from(shards)),
         },
         topic_metrics,
-        v2x: verge_config::v2x::compile(config)?,
+        v2x: verge_config::v2x::compile(config)?
+            .with_gateway_roles(config.added.warnings.gateway_roles.clone()),
         ..Extensions::default()
     })
 }

@@ -69,8 +69,13 @@ pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
         return Err(Failure::setup(format!("{}: {key}: {missing}", file.display())));
     }
     #[cfg(feature = "signatures")]
-    crate::signatures::load(&loaded.config.signatures)
-        .map_err(|error| Failure::setup(format!("{}: {error}", file.display())))?;
+    for it in crate::signatures::load(&loaded.config.signatures)
+        .map_err(|error| Failure::setup(format!("{}: {error}", file.display())))?
+        .expiries
+    {
+        let problem = it.problem(verge_runtime::clock::now_secs());
+        problems.extend(problem.map(|text| format!("{} = {:?}: it {text}", it.setting, it.file)));
+    }
     if loaded.sources.is_empty() && !args.strict {
         problems.push("it sets no key, so all defaults apply".to_owned());
     }

@@ -112,6 +112,12 @@ struct TestArgs {
     /// Their publisher
     #[arg(long, default_value = "test")]
     client_id: String,
+    /// Its verified user name [default: it is anonymous]
+    #[arg(long, value_name = "NAME")]
+    principal: Option<String>,
+    /// Its realm
+    #[arg(long, value_name = "NAME")]
+    realm: Option<String>,
     /// A payload; each is one call, and all calls share their state
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     payload: Vec<String>,
@@ -254,7 +260,8 @@ fn test(args: &TestArgs) -> Result<(), Failure> {
     };
     let mut error = None;
     for call in payloads.into_iter().map(message).chain(args.timer.then(Call::default)) {
-        let report = trial.call(call);
+        let report =
+            trial.call_as(args.principal.as_deref().unwrap_or(""), args.realm.as_deref(), call);
         print_ignoring_closed_pipe(&format!("{}\n", json!(report)));
         error = error.or(report.error);
     }

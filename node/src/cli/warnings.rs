@@ -23,6 +23,17 @@ const COLUMNS: Columns = &[
     ("TOPIC", "topic"),
 ];
 
+const SITE_COLUMNS: Columns = &[
+    ("TYPE", "type"),
+    ("LAT", "lat"),
+    ("LON", "lon"),
+    ("UNTIL", "valid_until"),
+    ("REALM", "realm"),
+    ("USER", "username"),
+    ("NODE", "node"),
+    ("TOPIC", "topic"),
+];
+
 /// Options of `verge ctl warnings`.
 #[derive(Debug, Args)]
 pub struct WarningsArgs {
@@ -37,6 +48,8 @@ pub struct WarningsArgs {
 enum Change {
     /// Publish a DENM
     Raise(Raise),
+    /// List the intersections and road signs that this node keeps
+    Sites,
     /// End a warning, whoever has raised it
     Withdraw {
         /// Its id in the list
@@ -91,6 +104,9 @@ pub(super) fn ctl(api: &Api, args: &WarningsArgs, page: &str) -> Result<(Value, 
                 );
             }
             (list, COLUMNS)
+        }
+        Some(Change::Sites) => {
+            (api.call(Method::GET, &format!("/api/v1/sites{page}"), None)?, SITE_COLUMNS)
         }
         Some(Change::Withdraw { id }) => {
             (api.call(Method::DELETE, &format!("{PATH}/{}", escaped(id)), None)?, &[])

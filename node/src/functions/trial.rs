@@ -6,7 +6,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::{Value, json};
 use utoipa::ToSchema;
-use verge_functions::{Call, Function, FunctionSpec, Runner};
+use verge_functions::{Call, Function, FunctionSpec, Runner, Trigger};
+use verge_model::Principal;
 use verge_rules::{Effect, codec};
 use verge_runtime::clock::wall;
 
@@ -42,7 +43,16 @@ impl Trial {
 
     /// Runs one call. Later calls see its state.
     pub fn call(&mut self, call: Call) -> TrialReport {
-        let report = self.0.call(call, wall().0);
+        self.call_as("", None, call)
+    }
+
+    /// The same for a message of a principal.
+    pub(crate) fn call_as(&mut self, name: &str, realm: Option<&str>, call: Call) -> TrialReport {
+        let author = match call.trigger == Trigger::Timer {
+            true => String::new(),
+            false => format!("{}\0{}", call.client_id, Principal::text(name, realm, None)),
+        };
+        let report = self.0.call_for(&author, call, wall().0);
         TrialReport {
             outputs: report.effects.iter().filter_map(output).collect(),
             logs: [report.logs, report.denials].concat(),

@@ -93,6 +93,13 @@ pub fn unframed(payload: &[u8]) -> &[u8] {
     payload
 }
 
+/// When a payload says that it was signed, in milliseconds since 1970. Only a verdict makes that true.
+#[must_use]
+#[doc(hidden)]
+pub fn signed_at(payload: &[u8]) -> Option<u64> {
+    uper::signed_at(payload)
+}
+
 /// The smallest CAM in UPER that has the fields of `summary`. All others are "unavailable".
 ///
 /// # Errors
@@ -121,6 +128,10 @@ mod uper {
 
     pub(crate) fn decode(_payload: &[u8], _now: u64) -> Result<crate::Decoded> {
         Err(DecodeError::NotBuilt(MISSING))
+    }
+
+    pub(crate) fn signed_at(_payload: &[u8]) -> Option<u64> {
+        None
     }
 
     pub(crate) fn denm(

@@ -52,6 +52,13 @@ impl Site {
         Self { id, is_end: matches!(status, 2 | 3), ..Self::default() }
     }
 
+    /// The service provider of a road sign as a certificate has it: 10 bits of country, and 14 of issuer.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn provider(&self) -> u32 {
+        ((self.id >> 48) as u32) << 14 | u32::from((self.id >> 32) as u16)
+    }
+
     pub(crate) fn with_content(self, message: &(impl Hash + ?Sized)) -> Self {
         let mut hasher = DefaultHasher::new();
         message.hash(&mut hasher);

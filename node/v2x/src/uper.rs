@@ -56,6 +56,10 @@ pub(crate) fn decode(payload: &[u8], now: u64) -> Result<Decoded> {
     Ok(Decoded { site: decoded.site.map(|it| it.with_content(bytes)), ..decoded })
 }
 
+pub(crate) fn signed_at(payload: &[u8]) -> Option<u64> {
+    Frame::of(payload).ok()?.signed_at()
+}
+
 pub(crate) fn to_json(payload: &[u8]) -> Result<String> {
     fn jer(message: &impl rasn::Encode) -> Result<String> {
         ungrouped(rasn::jer::encode(message).map_err(|error| malformed(error.kind))?)

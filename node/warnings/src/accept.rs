@@ -3,19 +3,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use verge_broker_types::message::message_to_record;
+use verge_model::internal::RULE_PRINCIPAL;
 use verge_model::{Circle, ClientId, Point, Reach, UnixMillis};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
-use verge_v2x::{Decoded, Kind, Signer};
+use verge_v2x::{Decoded, Kind, Signer, Termination};
 
 use super::claims::{Claim, Claims};
+use super::namesakes::Candidate;
+use super::quota::Limits;
 use super::record::{
     Account, Authority, Id, Key, Namespace, Rank, Record, Subject, TOPICS_MAX, Version, cover,
 };
-use super::table::DAY;
-use super::{Change, Event, Standing, Warnings, sites};
+use super::renewal::Fresher;
+use super::table::{DAY, Table};
+use super::{Change, Event, Standing, Warnings, renewal, sites};
 use crate::Host;
 
 /// An end is active for at least this long, so that it counts against its publisher's quota.
@@ -28,7 +33,7 @@ const WITHDRAWN_MIN: Duration = Duration::from_secs(600);
 const TOPIC_BYTES_MAX: usize = 1_024;
 
 /// All who may sign a site share it, because a roadside unit changes its certificate every few days.
-const ANY_SIGNER: Authority = Authority::Signer([0; 8]);
+pub(super) const ANY_SIGNER: Authority = Authority::Signer([0; 8]);
 
 /// The longest validity of a site.
 pub(super) const YEAR: Duration = Duration::from_secs(366 * 86_400);
@@ -50,11 +55,29 @@ pub struct Publisher {
     pub author: ClientId,
     pub signer: Option<Signer>,
     pub privilege: Privilege,
+    /// Whether it relays what other stations have signed.
+    pub is_gateway: bool,
 }
 
 impl Publisher {
     pub fn of(message: &Message) -> Self {
-        Self { author: Arc::clone(&message.publisher), signer: None, privilege: Privilege::None }
+        Self::named(&message.publisher)
+    }
+
+    /// A bridge or a radio is a gateway.
+    pub fn named(author: &ClientId) -> Self {
+        let is_gateway = author.ends_with(RULE_PRINCIPAL);
+        Self { author: Arc::clone(author), signer: None, privilege: Privilege::None, is_gateway }
+    }
+
+    /// The certificates of one account are taken for those of one station. So a gateway has an account
+    /// for each, and so has a negation, which is another station's by definition.
+    fn account(&self, draft: &Draft) -> Account {
+        let own = Account::of(&self.author);
+        match self.signer.filter(|_| self.is_gateway || draft.is_negation) {
+            Some(signer) => own.on_behalf_of(signer),
+            None => own,
+        }
     }
 
     fn authority(
@@ -66,20 +89,21 @@ impl Publisher {
         let authority = match (self.signer, self.privilege) {
             (None, Privilege::None) => Authority::Anyone,
             _ if draft.key.subject != Subject::Warning => ANY_SIGNER,
-            _ => self.over_warning(known, draft.rank.is_end, now),
+            _ => self.over_warning(known, draft, now),
         };
-        if known.is_some_and(|it| it.excludes(authority, now)) {
+        if known.is_some_and(|it| it.admits((authority, self.account(draft)), now).is_none()) {
             Err(Refusal::NotOwner)
         } else {
             Ok(authority)
         }
     }
 
-    fn over_warning(&self, known: Option<&Record>, is_end: bool, now: UnixMillis) -> Authority {
+    fn over_warning(&self, known: Option<&Record>, draft: &Draft, now: UnixMillis) -> Authority {
         let own = self.signer.map_or(Authority::Anyone, Authority::Signer);
         // A gateway with the role leaves a station its own warning.
-        let relays =
-            self.signer.is_some() && !is_end && !known.is_some_and(|it| it.excludes(own, now));
+        let relays = self.signer.is_some()
+            && !draft.rank.is_end
+            && !known.is_some_and(|it| it.excludes(own, now));
         match self.privilege {
             Privilege::Api => Authority::Operator,
             Privilege::Role if !relays => Authority::Role,
@@ -113,6 +137,11 @@ pub struct Draft {
     pub(crate) concerned: Option<Circle>,
     pub(super) valid_until: Option<UnixMillis>,
     intersections: Vec<(u64, Point)>,
+    is_negation: bool,
+    /// When it says that it was signed.
+    signed_at: Option<u64>,
+    /// Whether it is a site that was signed before the stored one, and differs from it.
+    pub(super) is_replay: bool,
 }
 
 impl Subject {
@@ -133,6 +162,34 @@ impl Subject {
 }
 
 impl Draft {
+    /// Makes it a version of the record of a key.
+    fn attach(&mut self, key: Key, table: &Table, now: UnixMillis) {
+        (self.id, self.key) = (key.id(), key);
+        let entry = table.get(self.id);
+        let known = entry.map(|it| &it.record).filter(|it| now < it.until);
+        self.area = self.area.or(known.and_then(|it| it.current.area));
+        let rank = self.rank;
+        let replaced = known.filter(|it| it.current.rank < rank || rank.time == 0);
+        let earlier =
+            replaced.and_then(|it| if rank.is_end { it.covered } else { it.current.area });
+        self.concerned = cover(self.area, earlier);
+        self.is_replay = entry.zip(self.signed_at).is_some_and(|(entry, signed_at)| {
+            let stored = &entry.record.current;
+            stored.authority == ANY_SIGNER
+                && stored.content != self.content
+                && signed_at < entry.signed_at()
+                && rank.time <= stored.rank.time
+        });
+    }
+
+    /// Attaches a warning to the [namesake](crate::namesakes) that it is a version of, if any.
+    fn place(&mut self, table: &Table, authority: Authority, account: Account, now: UnixMillis) {
+        let candidate = Candidate { authority, account, area: self.area, is_end: self.rank.is_end };
+        if let Some(key) = candidate.other_key(table, &self.key, now) {
+            self.attach(key, table, now);
+        }
+    }
+
     /// When a DENM is no longer worth delivering. One that ends a warning always is.
     pub fn expiry(&self, now: UnixMillis) -> Option<UnixMillis> {
         self.valid_until.filter(|until| !self.rank.is_end && now < *until)
@@ -167,7 +224,7 @@ impl Warnings {
     pub fn draft(
         &self,
         namespace: Namespace,
-        decoded: &Decoded,
+        (decoded, signed_at): (&Decoded, Option<u64>),
         relevance_default_m: u32,
         now: UnixMillis,
     ) -> Option<Draft> {
@@ -194,26 +251,37 @@ impl Warnings {
                 site.valid_to.map(|it| self.local_time(it)),
             )
         };
-        let (id, site) = (key.id(), decoded.site.as_ref());
-        let known = table.record(id).filter(|it| now < it.until);
-        let area = area.or(known.as_ref().and_then(|it| it.current.area));
-        let replaced = known.filter(|it| it.current.rank < rank || rank.time == 0);
-        let earlier =
-            replaced.and_then(|it| if rank.is_end { it.covered } else { it.current.area });
+        let site = decoded.site.as_ref();
         let mapped =
             site.iter().flat_map(|it| &it.intersections).filter_map(|(it, at)| Some((*it, (*at)?)));
-        Some(Draft {
-            id,
-            key,
+        let termination = decoded.summary.warning.and_then(|it| it.termination);
+        let mut draft = Draft {
+            id: 0,
+            key: key.clone(),
             rank,
             content: site.map_or(0, |it| it.content),
             area,
-            concerned: cover(area, earlier),
+            concerned: None,
             valid_until,
             intersections: mapped
                 .flat_map(|(it, at)| sites::names(it, decoded).map(|name| (name, at)))
                 .collect(),
-        })
+            is_negation: termination == Some(Termination::Negation),
+            signed_at,
+            is_replay: false,
+        };
+        draft.attach(key, &table, now);
+        draft.place(&table, Authority::Anyone, Account { hash: 0, is_anonymous: true }, now);
+        Some(draft)
+    }
+
+    /// Finds the record of a warning once its signer is known.
+    pub(crate) fn assign(&self, draft: &mut Draft, publisher: &Publisher, now: UnixMillis) {
+        // A role changes any warning, wherever that is.
+        if let Some(signer) = publisher.signer.filter(|_| publisher.privilege == Privilege::None) {
+            let account = publisher.account(draft);
+            draft.place(&self.table.read(), Authority::Signer(signer), account, now);
+        }
     }
 
     /// What [`Self::accept`] will say of a site, for a caller that has to retain it first.
@@ -249,15 +317,17 @@ impl Warnings {
             (before.as_deref(), draft.version(message, &publisher.author, reach, now));
         version.authority =
             publisher.authority(draft, known, now).inspect_err(|_| self.note(Event::NotOwner))?;
+        version.account = publisher.account(draft);
         let mut areas = draft.area.into_iter().chain(known.and_then(|it| it.current.area));
         if is_warning && !areas.all(|area| host.may_warn(area)) {
             return Err(Refusal::OutsideArea);
         }
-        let claims = Claims::of(claim(&version, known, now));
-        if !is_warning {
-            version.rank =
-                sites::rank((&version, draft.key.subject), known.map(|it| &it.current), now);
+        let signed_at = draft.signed_at.filter(|_| publisher.signer.is_some());
+        if let Some(known) = before.clone().filter(|_| draft.is_replay && signed_at.is_some()) {
+            return Ok(Some(Change::none(id, known, Standing::Outdated)));
         }
+        let repeats = self.rank(&mut version, draft, known, signed_at, now);
+        let claims = Claims::of(claim(&version, known, now));
         if message.topic.as_str().len() > TOPIC_BYTES_MAX {
             return if is_warning { Err(Refusal::LongTopic) } else { Ok(None) };
         }
@@ -270,10 +340,14 @@ impl Warnings {
             known.and_then(|it| it.versions().find(is_same).filter(|first| it.counts(first)));
         let in_force = known.filter(|it| it.is_in_force(now)).map(|it| &it.current);
         let limits = match publisher.privilege {
-            Privilege::None => (self.settings.per_principal_max, self.settings.stored_max),
-            Privilege::Role | Privilege::Api => (usize::MAX, self.replicated_max()),
+            Privilege::None => Limits {
+                each: self.settings.per_principal_max,
+                ..self.limits(self.settings.stored_max)
+            },
+            Privilege::Role | Privilege::Api => self.limits(self.replicated_max()),
         };
-        if repeated.is_none() && !table.usage.admits(&version, in_force, limits) {
+        let is_new = repeated.is_none() && !repeats;
+        if is_new && !table.usage.admits((draft.key.subject, &version), in_force, limits) {
             self.note(Event::OverQuota);
             return if is_warning { Err(Refusal::Quota) } else { Ok(None) };
         }
@@ -302,6 +376,10 @@ impl Warnings {
             None => table.merge(id, delta.clone(), batch),
         };
         let is_changed = before.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &after));
+        if let Some(signed_at) = signed_at.filter(|_| repeats && after.current.rank == rank) {
+            let payload = Bytes::copy_from_slice(&message.payload);
+            table.note_repetition(id, Fresher { signed_at, payload });
+        }
         if !is_changed && is_warning && message.qos != QoS::AtMostOnce {
             // The first one may have been refused after all, for its batch.
             table.write(id, batch);
@@ -317,6 +395,52 @@ impl Warnings {
             self.count(&change, now);
         }
         Ok(Some(change))
+    }
+
+    /// Gives a version its rank. Returns whether it is a signed repetition of a stored one.
+    fn rank(
+        &self,
+        version: &mut Version,
+        draft: &Draft,
+        known: Option<&Record>,
+        signed_at: Option<u64>,
+        now: UnixMillis,
+    ) -> bool {
+        let subject = draft.key.subject;
+        let is_repeated = |it: &&Version| {
+            let [first, again] = [it, &*version].map(|it| verge_v2x::unframed(&it.message.payload));
+            signed_at.is_some() && it.authority == version.authority && first == again
+        };
+        let repeated = known.and_then(|it| Some((it, it.versions().find(is_repeated)?)));
+        if let Some(((record, stored), signed_at)) = repeated.zip(signed_at) {
+            let rank = renewal::rank(record, stored, signed_at, self.settings.renewal_period_max);
+            if stored.account != version.account {
+                // Whoever hears a message can publish it again, with any expiry and scope.
+                (version.valid_until, version.reach) =
+                    (version.valid_until.max(stored.valid_until), stored.reach);
+            }
+            let is_extended = subject != Subject::Warning
+                && (stored.account == version.account || stored.rank.renewed < signed_at)
+                && !sites::is_covered(version, stored, now);
+            let extended = Rank { renewed: signed_at.max(stored.rank.renewed + 1), ..stored.rank };
+            version.rank = if is_extended { extended } else { rank };
+            return true;
+        }
+        if subject == Subject::Warning {
+            // Another DENM with the same reference time counts as a repetition too.
+            let is_same = |it: &&Version| {
+                (it.authority, it.rank.unsigned()) == (version.authority, draft.rank)
+            };
+            let stored = known.and_then(|it| it.versions().find(is_same));
+            version.rank.renewed = stored.map_or(signed_at.unwrap_or(0), |it| it.rank.renewed);
+        } else {
+            // What is signed does not count from an unsigned version, which it excludes.
+            let stored =
+                known.map(|it| &it.current).filter(|it| signed_at.is_none() || it.is_signed());
+            version.rank.renewed = signed_at.unwrap_or(now.0);
+            version.rank = sites::rank((version, subject), stored, now);
+        }
+        false
     }
 
     /// The area of what is stored under a key.
@@ -340,7 +464,8 @@ impl Warnings {
 
 /// A signer, a role or the operator owns what it raises.
 fn claim(version: &Version, known: Option<&Record>, now: UnixMillis) -> Option<Claim> {
-    let (by, until) = (version.authority, version.valid_until);
+    let owner = known.and_then(|it| it.admits((version.authority, version.account), now));
+    let (by, until) = (owner.unwrap_or(version.authority), version.valid_until);
     if version.rank.is_end {
         let until = known.map_or(now, |it| it.until).max(now + WITHDRAWN_MIN);
         return (by == Authority::Operator).then_some(Claim::withdrawal(until));

@@ -85,6 +85,17 @@ impl Claims {
         self.valid().into_iter().filter(|it| it.by == authority).max_by_key(|it| it.until)
     }
 
+    /// When the latest run of an authority's claims began.
+    pub(crate) fn first_of(&self, authority: Authority) -> Option<UnixMillis> {
+        let mut own = self.0.iter().filter(|it| it.by == authority);
+        let first = *own.next()?;
+        let run = own.fold(first, |run, it| match it.since < run.until {
+            true => Claim { until: run.until.max(it.until), ..run },
+            false => *it,
+        });
+        Some(run.since)
+    }
+
     /// The claim of a new version. It continues one that its authority holds.
     pub(super) fn next(&self, by: Authority, now: UnixMillis, until: UnixMillis) -> Claim {
         let held = self.held_by(by).filter(|it| now < it.until && !it.is_withdrawal());

@@ -9,6 +9,7 @@
 //! | `record`, `claims` | the CRDT |
 //! | `table`, `index`, `quota` | records by place, expiry, change and principal, and their rows |
 //! | `settings`, `accept`, `sites` | which publications change a record |
+//! | `renewal`, `namesakes` | repeated signatures, and one action id in several places |
 //! | `repair` | the exchange between two nodes |
 //! | `replay`, `holders` | what a session is due, and what it has had |
 //! | `restore`, `legacy` | stored rows, and the retained messages of commit `8e8271c` |
@@ -27,8 +28,10 @@ pub mod holders;
 mod host;
 mod index;
 pub mod legacy;
+mod namesakes;
 mod quota;
 pub mod record;
+mod renewal;
 pub mod repair;
 pub mod replay;
 pub mod restore;
@@ -50,10 +53,12 @@ use verge_storage::Batch;
 use self::accept::{Draft, YEAR};
 use self::holders::Holders;
 pub use self::host::{Host, Retained};
+use self::namesakes::Candidate;
+use self::quota::Limits;
 use self::record::{Authority, Id, Rank, Record, Subject, Version};
 pub use self::settings::Settings;
 use self::table::Table;
-pub use self::view::WarningView;
+pub use self::view::{SiteView, WarningView};
 
 /// Most records that expire in one turn of the hub.
 const EXPIRED_AT_ONCE: usize = 2_048;
@@ -118,7 +123,11 @@ pub enum Standing {
 
 impl Standing {
     fn of(rank: Rank, valid_until: Option<UnixMillis>, record: &Record, now: UnixMillis) -> Self {
-        match rank.cmp(&record.current.rank) {
+        let order = match record.key.subject == Subject::Warning {
+            true => rank.unsigned().cmp(&record.current.rank.unsigned()),
+            false => rank.cmp(&record.current.rank),
+        };
+        match order {
             // A recording that is played again can mislead nobody.
             _ if valid_until.max(Some(record.until)) <= Some(now) => Self::Current,
             std::cmp::Ordering::Less => Self::Outdated,
@@ -140,6 +149,11 @@ pub struct Change {
 }
 
 impl Change {
+    /// That of a message which leaves its record as it is.
+    fn none(id: Id, record: Arc<Record>, standing: Standing) -> Self {
+        Self { id, before: Some(Arc::clone(&record)), after: record, standing, delta: None }
+    }
+
     /// Whether subscribers have another version to learn.
     pub fn is_news(&self) -> bool {
         self.before.as_ref().is_none_or(|it| it.current.tag() != self.after.current.tag())
@@ -200,14 +214,24 @@ impl Warnings {
         self.settings.stored_max.saturating_mul(2)
     }
 
+    fn limits(&self, total: usize) -> Limits {
+        Limits { each: usize::MAX, total, stored_max: self.settings.stored_max }
+    }
+
     /// Merges the record of another node. `None` if there is no room.
     #[doc(hidden)]
-    pub fn learn(&self, record: Record, now: UnixMillis, batch: &mut Batch) -> Option<Change> {
-        let (id, &Version { rank, valid_until, authority, accepted, .. }) =
-            (record.key.id(), &record.current);
+    pub fn learn(&self, mut record: Record, now: UnixMillis, batch: &mut Batch) -> Option<Change> {
+        let Version { rank, valid_until, authority, accepted, account, area, .. } = record.current;
         let mut table = self.table.write();
+        let candidate = Candidate { authority, account, area, is_end: rank.is_end };
+        if let Some(key) = candidate.other_key(&table, &record.key, now) {
+            record.key = key;
+        }
+        let id = record.key.id();
         let (before, rows) = (table.record(id), batch.len());
-        if before.is_none() && table.usage.total >= self.replicated_max() {
+        let limits = self.limits(self.replicated_max());
+        if before.is_none() && !table.usage.has_room(record.key.subject, &record.current, 1, limits)
+        {
             tracing::warn!(
                 "twice warnings.stored_max is reached; a warning of another node is not stored"
             );
@@ -219,14 +243,14 @@ impl Warnings {
             // It may come again because its batch has failed.
             table.write(id, batch);
         }
-        let standing = match after.excludes(authority, accepted) {
+        let standing = match after.admits((authority, account), accepted).is_none() {
             true => Standing::Foreign,
             false => Standing::of(rank, Some(valid_until), &after, now),
         };
         Some(Change { id, before, after, standing, delta: None })
     }
 
-    /// Compares a DENM that another node has forwarded without a record.
+    /// Compares a DENM, or a signed site, that another node has forwarded without a record.
     #[doc(hidden)]
     pub fn compare(
         &self,
@@ -235,6 +259,9 @@ impl Warnings {
         now: UnixMillis,
     ) -> Option<Change> {
         let record = self.table.read().record(draft.id)?;
+        if draft.key.subject != Subject::Warning {
+            return draft.is_replay.then(|| Change::none(draft.id, record, Standing::Outdated));
+        }
         let is_owned =
             record.excludes(Authority::Anyone, now) && record.concerns(host.node(), host);
         let is_known = |it: &Version| {
@@ -254,13 +281,7 @@ impl Warnings {
             | Standing::Unproven
             | Standing::Ahead(_)) => other,
         };
-        Some(Change {
-            id: draft.id,
-            before: Some(Arc::clone(&record)),
-            after: record,
-            standing,
-            delta: None,
-        })
+        Some(Change::none(draft.id, record, standing))
     }
 
     /// Retires what has expired. A step of the clock expires nothing, and a site lasts while it is retained.

@@ -1,11 +1,12 @@
-//! What each principal, and all together, have stored.
+//! What each principal, each realm and all together, have stored.
 
 use std::collections::BTreeMap;
 
 use verge_model::Principal;
 use verge_model::internal::RULE_PRINCIPAL;
+use verge_v2x::Signer;
 
-use super::record::{Account, Record, Version, hash};
+use super::record::{Account, Record, Subject, Version, hash};
 
 /// A message counts once for each started unit of its size.
 const UNIT_BYTES: usize = 2_048;
@@ -17,6 +18,11 @@ impl Account {
         let client_id = Some(client_id).filter(|_| name.is_none_or(|it| it == RULE_PRINCIPAL));
         Self { hash: hash(&(name, realm, client_id)), is_anonymous: name.is_none() }
     }
+
+    /// That of what its holder relays for a signer.
+    pub(super) fn on_behalf_of(self, signer: Signer) -> Self {
+        Self { hash: hash(&(self.hash, signer)), ..self }
+    }
 }
 
 impl Version {
@@ -27,11 +33,47 @@ impl Version {
     }
 }
 
+/// What is stored for one realm, of warnings or of sites. Anonymous clients are apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Holder {
+    realm: Option<u64>,
+    is_site: bool,
+    is_anonymous: bool,
+}
+
+impl Holder {
+    fn of(subject: Subject, version: &Version) -> Self {
+        Self {
+            realm: Principal::of_author(&version.message.publisher).1.realm.map(|it| hash(&it)),
+            is_site: subject != Subject::Warning,
+            is_anonymous: version.account.is_anonymous,
+        }
+    }
+}
+
+/// In units.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Limits {
+    /// For one account, in force.
+    pub(super) each: usize,
+    /// For all. Beyond it, a holder has only its share.
+    pub(super) total: usize,
+    /// Half of it is divided into the shares, and nothing exceeds three times as much.
+    pub(super) stored_max: usize,
+}
+
+#[derive(Debug, Default, Clone, Copy)]
+struct OfAccount {
+    in_force: usize,
+    /// With ends.
+    all: usize,
+}
+
 /// Units in records that have not expired.
 #[derive(Debug, Default)]
 pub(super) struct Usage {
-    /// In force, and all including ends.
-    accounts: BTreeMap<Account, (usize, usize)>,
+    accounts: BTreeMap<Account, OfAccount>,
+    holders: BTreeMap<Holder, usize>,
     anonymous: usize,
     pub(super) total: usize,
 }
@@ -45,7 +87,7 @@ impl Usage {
                     sign * (version.units() * usize::from(applies)).cast_signed(),
                 );
             };
-            let (in_force, all) = self.accounts.entry(version.account).or_default();
+            let OfAccount { in_force, all } = self.accounts.entry(version.account).or_default();
             change(in_force, place == 0 && !version.rank.is_end);
             change(all, true);
             change(&mut self.anonymous, version.account.is_anonymous);
@@ -53,24 +95,52 @@ impl Usage {
             if *all == 0 {
                 self.accounts.remove(&version.account);
             }
+            let holder = Holder::of(record.key.subject, version);
+            let held = self.holders.entry(holder).or_default();
+            change(held, true);
+            if *held == 0 {
+                self.holders.remove(&holder);
+            }
         }
     }
 
     /// Whether there is room for a version beside, or in place of, one that is in force.
     pub(super) fn admits(
         &self,
-        version: &Version,
+        (subject, version): (Subject, &Version),
         replaced: Option<&Version>,
-        (each_max, total_max): (usize, usize),
+        limits: Limits,
     ) -> bool {
-        let (in_force, all) = self.accounts.get(&version.account).copied().unwrap_or_default();
+        let used = self.accounts.get(&version.account).copied().unwrap_or_default();
         // Its publisher can always update a warning, and anybody can end it.
         let freed = replaced.filter(|it| it.account == version.account || version.rank.is_end);
         let more = version.units().saturating_sub(freed.map_or(0, Version::units));
+        let fits_anonymous =
+            !version.account.is_anonymous || self.anonymous + more <= limits.total.div_ceil(2);
         more == 0
-            || (version.rank.is_end || in_force + more <= each_max)
-                && all + more <= each_max.saturating_mul(2)
-                && self.total + more <= total_max
-                && (!version.account.is_anonymous || self.anonymous + more <= total_max.div_ceil(2))
+            || (version.rank.is_end || used.in_force + more <= limits.each)
+                && used.all + more <= limits.each.saturating_mul(2)
+                && (fits_anonymous && self.total + more <= limits.total
+                    || self.is_within_share(Holder::of(subject, version), more, limits))
+    }
+
+    /// Whether `more` units of a version's holder fit, whatever its account has.
+    pub(super) fn has_room(
+        &self,
+        subject: Subject,
+        version: &Version,
+        more: usize,
+        limits: Limits,
+    ) -> bool {
+        self.total + more <= limits.total
+            || self.is_within_share(Holder::of(subject, version), more, limits)
+    }
+
+    /// Nothing that was acknowledged is removed for room, so the shares lie beyond the limit.
+    fn is_within_share(&self, holder: Holder, more: usize, limits: Limits) -> bool {
+        let held = self.holders.get(&holder).copied();
+        let holders = self.holders.len() + usize::from(held.is_none());
+        held.unwrap_or(0) + more <= (limits.stored_max / (2 * holders)).max(1)
+            && self.total + more <= limits.stored_max.saturating_mul(3)
     }
 }

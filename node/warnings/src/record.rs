@@ -66,7 +66,8 @@ pub struct Namespace {
 pub struct Key {
     pub(crate) namespace: Namespace,
     pub subject: Subject,
-    /// An action id, or the id of a site.
+    /// An action id, or the id of a site. Above the 48 bits of an action id is the number of a
+    /// [namesake](crate::namesakes).
     pub number: u64,
 }
 
@@ -94,11 +95,16 @@ pub struct Rank {
     /// The reference time of a DENM, or the time stamp of an IVIM.
     pub time: u64,
     pub(crate) is_end: bool,
-    /// For a site: when a node accepted it.
+    /// When it was signed. For an unsigned site: when a node accepted it.
     pub(crate) renewed: u64,
 }
 
 impl Rank {
+    /// What the repetitions of a DENM share.
+    pub(crate) fn unsigned(self) -> Self {
+        Self { renewed: 0, ..self }
+    }
+
     /// That of a DENM of this rank.
     pub fn tag(self) -> Tag {
         (self.time << 1) as Tag | Tag::from(self.is_end)
@@ -134,6 +140,17 @@ pub struct Version {
 impl Version {
     pub fn tag(&self) -> Tag {
         self.rank.tag().wrapping_add(self.content as Tag)
+    }
+
+    pub(crate) fn is_signed(&self) -> bool {
+        matches!(self.authority, Authority::Signer(_))
+    }
+
+    /// Whether a station with this version's authority can have changed to a certificate of `account`.
+    fn precedes(&self, authority: Authority, account: Account) -> bool {
+        matches!((self.authority, authority), (Authority::Signer(_), Authority::Signer(_)))
+            && self.account == account
+            && !account.is_anonymous
     }
 
     /// Of two versions of one rank, the first that was accepted stays.
@@ -196,15 +213,33 @@ impl Record {
         let mut all = self.registers();
         for version in other.registers() {
             match all.iter_mut().find(|it| it.authority == version.authority) {
-                Some(known) => known.merge(version),
+                Some(known) => {
+                    // Anybody can publish a signed DENM again. It stays that of who did so first.
+                    let since = |it: &Self| it.claims.first_of(version.authority);
+                    let first = [(since(self), known.account), (since(&other), version.account)]
+                        .into_iter()
+                        .filter_map(|(since, account)| Some((since?, account)))
+                        .min()
+                        .filter(|_| self.key.subject == Subject::Warning && version.is_signed());
+                    known.merge(version);
+                    known.account = first.map_or(known.account, |(_, account)| account);
+                }
                 None => all.push(version),
             }
         }
         let claims = self.claims.merged(other.claims);
+        let excluded = Vec::from_iter(all.iter().filter_map(|it| {
+            let owner = acting_as(all.iter(), &claims, (it.authority, it.account), it.accepted);
+            owner.is_none().then_some(it.authority)
+        }));
         all.sort_by_cached_key(|it| {
-            (claims.exclude(it.authority, it.accepted), Reverse(it.precedence()), it.authority)
+            (excluded.contains(&it.authority), Reverse(it.precedence()), it.authority)
         });
-        all.truncate(VERSIONS_MAX);
+        // The version of an owner names the account that may succeed it.
+        while all.len() > VERSIONS_MAX {
+            let spare = all.iter().rposition(|it| claims.held_by(it.authority).is_none());
+            all.remove(spare.filter(|place| *place > 0).unwrap_or(all.len() - 1));
+        }
         let mut merged = Self {
             key: other.key,
             current: all.remove(0),
@@ -254,6 +289,11 @@ impl Record {
         self.claims.exclude(authority, now)
     }
 
+    /// The authority in whose name a publisher may change the record at a time, if it may.
+    pub(crate) fn admits(&self, sender: (Authority, Account), at: UnixMillis) -> Option<Authority> {
+        acting_as(self.versions(), &self.claims, sender, at)
+    }
+
     pub fn is_in_force(&self, now: UnixMillis) -> bool {
         !self.current.rank.is_end && now < self.current.valid_until
     }
@@ -265,7 +305,7 @@ impl Record {
     }
 
     pub(super) fn counts(&self, version: &Version) -> bool {
-        !self.excludes(version.authority, version.accepted)
+        self.admits((version.authority, version.account), version.accepted).is_some()
     }
 
     /// The topics of the current version. An end also has those of what it ends, but an unsigned one
@@ -296,6 +336,18 @@ impl Record {
             .for_each(|it| *it = change(*it));
         self
     }
+}
+
+/// A sender's own authority, or else that of an earlier certificate of the same account, unless the
+/// claims exclude both.
+fn acting_as<'a>(
+    versions: impl Iterator<Item = &'a Version>,
+    claims: &Claims,
+    (authority, account): (Authority, Account),
+    at: UnixMillis,
+) -> Option<Authority> {
+    let earlier = versions.filter(|it| it.precedes(authority, account)).map(|it| it.authority);
+    [authority].into_iter().chain(earlier).find(|it| !claims.exclude(*it, at))
 }
 
 /// The first circle, widened until it holds the second.

@@ -180,7 +180,8 @@ impl Repair {
             }
             Frame::Records(records) => {
                 for record in records {
-                    peer.asked.remove(&record.key.id());
+                    let id = record.key.id();
+                    let was_asked = peer.asked.remove(&id);
                     if !is_granted(&record) {
                         continue;
                     }
@@ -190,7 +191,9 @@ impl Repair {
                     else {
                         continue;
                     };
-                    peer.wanted.extend((change.after.digest() != theirs).then_some(change.id));
+                    // An answer is not answered, so nodes that merge differently do not go on for ever.
+                    let knows_more = change.id == id && change.after.digest() != theirs;
+                    peer.wanted.extend((was_asked && knows_more).then_some(id));
                     if change.is_news() {
                         warnings.note(Event::Repaired);
                     }

@@ -190,9 +190,17 @@ impl Warnings {
         (session, is_stored): (SessionNo, bool),
         now: Now,
     ) -> Option<Arc<Message>> {
-        let record = self.table.read().record(id).filter(|it| now.wall < it.until)?;
+        let (record, fresher) = {
+            let table = self.table.read();
+            let entry = table.get(id).filter(|it| now.wall < it.record.until)?;
+            (Arc::clone(&entry.record), entry.fresher.clone())
+        };
         let filter = Prefixed::of(filter.as_str()).filter;
-        let message = record.message(record.topics().find(|it| matches(filter, it))?, now.wall)?;
+        let mut message =
+            record.message(record.topics().find(|it| matches(filter, it))?, now.wall)?;
+        if let Some(fresher) = fresher {
+            message.payload = fresher.payload;
+        }
         let is_queued = is_stored && message.qos != QoS::AtMostOnce;
         let mut holders = self.holders.lock();
         if holders.get(session, id).is_some_and(|it| it.rejects(&record, now.wall)) {

@@ -1,5 +1,7 @@
 //! Which topics raise warnings, and the namespace of each.
 
+use std::time::Duration;
+
 use verge_model::Principal;
 use verge_mqtt_proto::TopicFilter;
 
@@ -40,11 +42,15 @@ pub struct Settings {
     pub per_principal_max: usize,
     /// The roles that may change any warning.
     pub roles: Vec<String>,
+    /// The roles that relay the signed messages of other stations.
+    pub gateway_roles: Vec<String>,
+    /// The longest time between two stored signatures of a message that its sender repeats.
+    pub renewal_period_max: Duration,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        let (topics, site_topics, mountpoints, roles) = <_>::default();
+        let (topics, site_topics, mountpoints, roles, gateway_roles) = <_>::default();
         Self {
             topics,
             site_topics,
@@ -53,6 +59,8 @@ impl Default for Settings {
             stored_max: 50_000,
             per_principal_max: 5_000,
             roles,
+            gateway_roles,
+            renewal_period_max: Duration::from_secs(300),
         }
     }
 }

@@ -93,21 +93,26 @@ fn place<'a>(
     maps.all(yields).then_some(at)
 }
 
-/// A repetition has the rank of the stored version, until half of that one's time has passed.
-/// An IVIM without a time stamp counts from now.
+/// Whether the stored version stands for its repetition: until half of its time has passed.
+pub(super) fn is_covered(version: &Version, stored: &Version, now: UnixMillis) -> bool {
+    version.message.retain == stored.message.retain
+        && version.valid_until.since(now) <= stored.valid_until.since(now) * 2
+}
+
+/// A repetition that is covered has the rank of the stored version.
+/// An IVIM without a time stamp counts from when it was signed or accepted.
 pub(super) fn rank(
     (version, subject): (&Version, Subject),
     stored: Option<&Version>,
     now: UnixMillis,
 ) -> Rank {
-    let unstamped = if subject == Subject::Sign { now.0 } else { 0 };
+    let unstamped = if subject == Subject::Sign { version.rank.renewed } else { 0 };
     let Some(stored) = stored else {
         let time = if version.rank.time == 0 { unstamped } else { version.rank.time };
         return Rank { time, ..version.rank };
     };
-    let is_fresh = version.valid_until.since(now) <= stored.valid_until.since(now) * 2;
     let is_same = version.content == stored.content;
-    if is_same && version.message.retain == stored.message.retain && is_fresh {
+    if is_same && is_covered(version, stored, now) {
         return stored.rank;
     }
     let is_corrected = |stated| {

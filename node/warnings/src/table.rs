@@ -19,6 +19,7 @@ use verge_storage::{Batch, Family, Op};
 use super::index::PlaceIndex;
 use super::quota::Usage;
 use super::record::{Id, Namespace, Record, Subject, Version, encode, hash};
+use super::renewal::Fresher;
 
 /// The start of the keys of rows in `meta`. The number of the change follows.
 pub(super) const ROW_PREFIX: &[u8] = meta::WARNINGS.prefix;
@@ -41,6 +42,14 @@ pub(super) struct Entry {
     pub(super) seq: u64,
     /// The number of its [hint](Table::hint).
     hint: Option<u64>,
+    pub(super) fresher: Option<Fresher>,
+}
+
+impl Entry {
+    /// The latest signed time of the current version.
+    pub(super) fn signed_at(&self) -> u64 {
+        self.fresher.as_ref().map_or(self.record.current.rank.renewed, |it| it.signed_at)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -52,6 +61,8 @@ pub(super) struct Table {
     changes: BTreeMap<u64, Id>,
     places: PlaceIndex,
     cut_short: BTreeSet<Id>,
+    /// The active [namesakes](crate::namesakes), each after the id of the first.
+    namesakes: BTreeSet<(Id, Id)>,
     expiries: BTreeSet<(UnixMillis, Id)>,
     intersections: BTreeMap<(u64, Id), Point>,
     /// By whether they are ends, and by age.
@@ -74,6 +85,22 @@ impl Table {
 
     pub(super) fn around(&self, area: Circle) -> impl Iterator<Item = (Id, &Entry)> {
         self.places.around(area).filter_map(|id| Some((id, self.get(id)?)))
+    }
+
+    /// The active warnings with an action id, given the id of the first.
+    pub(super) fn namesakes(&self, first: Id) -> impl Iterator<Item = &Record> {
+        let later = self.namesakes.range((first, 0)..=(first, Id::MAX)).map(|(_, id)| *id);
+        let all = [first].into_iter().chain(later).filter_map(|id| self.get(id));
+        all.filter(|it| it.is_active).map(|it| &*it.record)
+    }
+
+    /// Keeps a repetition of the current version, unless one that was signed later is known.
+    pub(super) fn note_repetition(&mut self, id: Id, repetition: Fresher) {
+        if let Some(entry) = self.entries.get_mut(&id)
+            && entry.signed_at() < repetition.signed_at
+        {
+            entry.fresher = Some(repetition);
+        }
     }
 
     /// The active records that are [cut short](Record::is_cut_short).
@@ -105,9 +132,13 @@ impl Table {
     }
 
     fn replace(&mut self, id: Id, record: Record, batch: &mut Batch) -> Arc<Record> {
-        let hint = self.remove(id, batch).and_then(|it| it.hint);
+        let before = self.remove(id, batch);
         self.head += 1;
-        let record = self.insert(id, record, self.head, hint);
+        let record = self.insert(id, record, self.head, before.as_ref().and_then(|it| it.hint));
+        let is_same = |it: &Entry| it.record.current.tag() == record.current.tag();
+        if let Some(fresher) = before.filter(is_same).and_then(|it| it.fresher) {
+            self.note_repetition(id, fresher);
+        }
         self.write(id, batch);
         record
     }
@@ -122,6 +153,7 @@ impl Table {
     ) -> Arc<Record> {
         self.usage.change(&record, 1);
         self.cut_short.extend(record.is_cut_short().then_some(id));
+        self.namesakes.extend(record.key.first_namesake().map(|it| (it.id(), id)));
         self.expiries.insert((record.until, id));
         record.covered.into_iter().for_each(|area| self.places.insert(id, area));
         self.intersections.extend(intersections(id, &record));
@@ -129,8 +161,17 @@ impl Table {
             self.changes.extend(hint.into_iter().chain([seq]).map(|seq| (seq, id)));
         }
         let (digest, record) = (record.digest(), Arc::new(record));
-        self.entries
-            .insert(id, Entry { record: Arc::clone(&record), digest, is_active: true, seq, hint });
+        self.entries.insert(
+            id,
+            Entry {
+                record: Arc::clone(&record),
+                digest,
+                is_active: true,
+                seq,
+                hint,
+                fresher: None,
+            },
+        );
         record
     }
 
@@ -188,7 +229,7 @@ impl Table {
         }
         self.retired.insert((rank.is_end, *until, id));
         self.retired_units += units(&entry.record);
-        self.entries.insert(id, Entry { is_active: false, hint: None, ..entry });
+        self.entries.insert(id, Entry { is_active: false, hint: None, fresher: None, ..entry });
     }
 
     fn remove(&mut self, id: Id, batch: &mut Batch) -> Option<Entry> {
@@ -204,6 +245,9 @@ impl Table {
         }
         self.usage.change(record, -1);
         self.cut_short.remove(&id);
+        if let Some(first) = record.key.first_namesake() {
+            self.namesakes.remove(&(first.id(), id));
+        }
         self.expiries.remove(&(record.until, id));
         record.covered.into_iter().for_each(|area| self.places.remove(id, area));
         for (key, _) in intersections(id, record) {

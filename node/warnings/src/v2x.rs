@@ -18,7 +18,7 @@ use verge_mqtt_proto::{OwnedPublishProperties, TopicFilter};
 use verge_v2x::{Decoded, Kind};
 
 pub use self::signed::{SignedTopics, Verification};
-use crate::accept::Draft;
+use crate::accept::{Draft, Publisher};
 use crate::record::{Key, Namespace, Subject};
 use crate::{Event, Settings, Warnings, legacy};
 
@@ -75,6 +75,14 @@ impl V2x {
     pub fn with_warnings(mut self, settings: Settings) -> Self {
         self.filters.extend(settings.topics.iter().chain(&settings.site_topics).cloned());
         Self { warnings: Warnings::new(settings), ..self }
+    }
+
+    /// The same with `warnings.gateway_roles`.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_gateway_roles(mut self, roles: Vec<String>) -> Self {
+        self.warnings.settings.gateway_roles = roles;
+        self
     }
 
     /// One of the counts.
@@ -158,8 +166,10 @@ impl V2x {
             .fetch_add(1, Ordering::Relaxed);
         let decoded =
             decoded.inspect_err(|cause| tracing::debug!(topic, %cause, "no V2X message")).ok()?;
-        let (kind, draft) =
-            (decoded.summary.kind, self.draft(topic, author, &decoded, now).map(Box::new));
+        let (kind, draft) = (
+            decoded.summary.kind,
+            self.draft((topic, payload), author, &decoded, now).map(Box::new),
+        );
         if kind == Kind::Denm && draft.is_none() {
             self.warnings.note(Event::OtherTopic);
             if self.warnings.count_of(Event::OtherTopic).is_power_of_two() {
@@ -181,18 +191,24 @@ impl V2x {
     #[doc(hidden)]
     pub fn draft_of(&self, message: &Message, now: UnixMillis) -> Option<Draft> {
         let decoded = verge_v2x::decode(&message.payload, now.0).ok()?;
-        self.draft(message.topic.as_str(), &message.publisher, &decoded, now)
+        self.draft((message.topic.as_str(), &message.payload), &message.publisher, &decoded, now)
     }
 
     fn draft(
         &self,
-        topic: &str,
+        (topic, payload): (&str, &[u8]),
         author: &str,
         decoded: &Decoded,
         now: UnixMillis,
     ) -> Option<Draft> {
         Subject::of(decoded.summary.kind).filter(|it| self.stores(topic, *it))?;
-        self.warnings.draft(self.namespace(topic, author), decoded, self.relevance_default_m, now)
+        let signed_at = self.signed.is_on().then(|| verge_v2x::signed_at(payload)).flatten();
+        self.warnings.draft(
+            self.namespace(topic, author),
+            (decoded, signed_at),
+            self.relevance_default_m,
+            now,
+        )
     }
 }
 
@@ -206,6 +222,14 @@ impl Reading {
         self.kind == Kind::Denm && self.draft.is_some()
     }
 
+    /// Finds the record of a warning, and so its area, once its signer is known.
+    pub fn assign(&mut self, warnings: &Warnings, publisher: &Publisher, now: UnixMillis) {
+        if let Some(draft) = self.draft.as_mut().filter(|it| it.key.subject == Subject::Warning) {
+            warnings.assign(draft, publisher, now);
+            self.area = draft.concerned.or(self.area);
+        }
+    }
+
     /// Its publisher says where it is published. A warning keeps its own area.
     pub fn publish_at(&mut self, at: Point) {
         if !self.is_warning() {
@@ -216,6 +240,7 @@ impl Reading {
 
     /// Gives a warning its area and its expiry. Returns the position of any other message.
     pub fn apply_to(&self, message: &mut Message) -> Option<Point> {
+        message.retain &= self.draft.as_ref().is_none_or(|it| !it.is_replay);
         let Some(draft) = self.draft.as_ref().filter(|_| self.is_warning()) else {
             return self.position;
         };

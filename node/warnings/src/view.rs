@@ -1,4 +1,4 @@
-//! Warnings for the admin API.
+//! Warnings and sites for the admin API.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use verge_model::{Circle, ClientId, NodeKey, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::topic::matching::matches;
-use verge_v2x::Signer;
+use verge_v2x::{Kind, Signer};
 
 use super::record::{Authority, Id, Record, Subject};
 use super::{Warnings, legacy};
@@ -41,7 +41,40 @@ pub struct WarningView {
     pub is_protected: bool,
 }
 
+/// A MAPEM, SPATEM or IVIM in force.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct SiteView {
+    /// The same at every node.
+    pub id: u64,
+    /// `mapem`, `spatem` or `ivim`.
+    pub kind: &'static str,
+    /// The levels of its topic within which its ids are unique.
+    pub namespace: Box<str>,
+    /// Its topic.
+    pub topic: Arc<str>,
+    /// Its [author](verge_model::ClientKey::author).
+    pub publisher: ClientId,
+    /// The node that accepted it.
+    pub node: NodeKey,
+    /// Its place.
+    pub area: Circle,
+    /// When it expires.
+    pub valid_until: UnixMillis,
+    /// What it counts against the quotas.
+    pub units: usize,
+    /// Whether only signers and the operator's roles may change it.
+    pub is_protected: bool,
+}
+
 impl Warnings {
+    /// The intersections and road signs in force, in the order of their ids.
+    #[must_use]
+    pub fn sites(&self, now: UnixMillis) -> Vec<SiteView> {
+        let table = self.table.read();
+        table.active().filter_map(|(id, entry)| site_view(id, &entry.record, now)).collect()
+    }
+
     /// The warnings in force, in the order of their ids.
     #[must_use]
     pub fn list(&self, now: UnixMillis) -> Vec<WarningView> {
@@ -91,6 +124,28 @@ fn view(id: Id, record: &Record, now: UnixMillis) -> Option<WarningView> {
         time: UnixMillis(current.rank.time),
         valid_until: current.valid_until,
         signer: if let Authority::Signer(it) = current.authority { Some(it) } else { None },
+        is_protected: record.excludes(Authority::Anyone, now),
+    })
+}
+
+fn site_view(id: Id, record: &Record, now: UnixMillis) -> Option<SiteView> {
+    let Record { key, current, .. } = Some(record).filter(|it| it.is_in_force(now))?;
+    let kind = match key.subject {
+        Subject::Warning => return None,
+        Subject::Sign => Kind::Ivim,
+        Subject::Map => Kind::Mapem,
+        Subject::Signal => Kind::Spatem,
+    };
+    Some(SiteView {
+        id,
+        kind: kind.name(),
+        namespace: key.namespace.prefix.clone(),
+        topic: Arc::clone(&current.message.topic),
+        publisher: Arc::clone(&current.message.publisher),
+        node: current.message.id.node,
+        area: current.area?,
+        valid_until: current.valid_until,
+        units: super::table::units(record),
         is_protected: record.excludes(Authority::Anyone, now),
     })
 }

@@ -20,6 +20,13 @@ impl Hub {
         now: Now,
     ) -> Option<Box<Change>> {
         let (shared, v2x) = (&*self.shared, &self.shared.extensions.v2x);
+        let topic = message.topic.as_str();
+        let is_signed_site = || {
+            v2x.signed.verifies(topic)
+                && [Subject::Signal, Subject::Map, Subject::Sign]
+                    .iter()
+                    .any(|it| v2x.stores(topic, *it))
+        };
         let change = match ForwardRecord::warning_in(bytes)
             .and_then(|it| postcard::from_bytes::<Record>(it).ok())
         {
@@ -30,10 +37,8 @@ impl Hub {
                 }
                 v2x.warnings.learn(record.translated(from, shared, now), now.wall, &mut self.batch)
             }
-            None if v2x.stores(message.topic.as_str(), Subject::Warning) => {
-                let draft =
-                    v2x.draft_of(message, now.wall).filter(|it| it.key.subject == Subject::Warning);
-                v2x.warnings.compare((&draft?, message), shared, now.wall)
+            None if v2x.stores(topic, Subject::Warning) || is_signed_site() => {
+                v2x.warnings.compare((&v2x.draft_of(message, now.wall)?, message), shared, now.wall)
             }
             None => None,
         };

@@ -54,10 +54,13 @@ impl Planner {
     ) -> Result<(Arc<Message>, Plan), Refusal> {
         let shared = Arc::clone(&self.shared);
         let (v2x, name) = (&shared.extensions.v2x, message.topic.as_str());
-        let reading = v2x
+        let mut reading = v2x
             .reads(name)
             .then(|| v2x.read(name, &message.payload, &message.publisher, now.wall))
             .flatten();
+        if let Some((reading, publisher)) = reading.as_mut().zip(publisher) {
+            reading.assign(&v2x.warnings, publisher, now.wall);
+        }
         let position = reading.as_ref().and_then(|it| it.apply_to(Arc::make_mut(&mut message)));
         let client = || {
             reading

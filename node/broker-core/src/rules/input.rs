@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use verge_access::Client;
 use verge_model::internal::RULE_PRINCIPAL;
-use verge_model::{ClientKey, Principal, UnixMillis};
+use verge_model::{ClientId, ClientKey, Principal, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{OwnedPublishProperties, QoS};
 use verge_rules::{Event, Input, Map, Value};
@@ -89,12 +89,20 @@ impl Input for MessageInput<'_> {
 
 /// The events of one turn that rules select.
 #[derive(Debug, Default)]
-pub(crate) struct Events(pub(crate) Vec<(Event, Map)>);
+pub(crate) struct Events(pub(crate) Vec<Raised>);
+
+#[derive(Debug)]
+pub(crate) struct Raised {
+    pub(crate) event: Event,
+    pub(crate) fields: Map,
+    /// The [author](ClientKey::author) of its client, if that is admitted.
+    pub(crate) author: Option<ClientId>,
+}
 
 impl Events {
-    pub(crate) fn push(&mut self, event: Event, fields: Map) {
+    pub(crate) fn push(&mut self, event: Event, fields: Map, author: Option<ClientId>) {
         match self.0.len() {
-            ..EVENTS_MAX => self.0.push((event, fields)),
+            ..EVENTS_MAX => self.0.push(Raised { event, fields, author }),
             _ => {
                 tracing::warn!(event = event.name(), "too many events in one turn; rules miss one")
             }
@@ -148,7 +156,7 @@ impl Events {
             ],
         );
         extend(&mut fields, reason.map(|reason| ("reason", reason.into())));
-        self.push(event, fields);
+        self.push(event, fields, Some(receiver.author()));
     }
 }
 

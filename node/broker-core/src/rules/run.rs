@@ -9,14 +9,14 @@ use verge_model::{Now, client_id_of};
 use verge_mqtt_proto::OwnedPublishProperties;
 use verge_mqtt_proto::message::Message;
 use verge_rules::action::Publication;
-use verge_rules::{Destination, Effect, Event, Map, Rule, Value};
+use verge_rules::{Destination, Effect, Rule, Value};
 use verge_storage::key::KeyBuf;
 use verge_storage::record::OutboxRecord;
 use verge_storage::{Batch, Family, Op, Promise};
 use verge_v2x::Verdict;
 use verge_warnings::accept::{Privilege, Publisher};
 
-use super::input::{MessageInput, Sender, extend};
+use super::input::{MessageInput, Raised, Sender, extend};
 use super::{Active, RowSource};
 use crate::admission::{self, Applicant, Draft, Origin, Refusal, Signature, admit};
 use crate::planner::{Plan, Planner};
@@ -54,8 +54,8 @@ pub(crate) struct Run<'a> {
     chain: Vec<&'a Rule>,
     /// The functions that led to the input. None of them is called for it.
     callers: Vec<Arc<str>>,
-    /// The client of the input, whose share of a function's queue all its calls use.
-    client_id: String,
+    /// The author of the input, whose shares of a function's queue and state all its calls use.
+    author: String,
     chained_effects: usize,
     /// Read once, so that it holds for all outputs of a call or for none.
     is_disk_full: bool,
@@ -103,7 +103,7 @@ impl<'a> Run<'a> {
             now,
             chain: Vec::new(),
             callers: Vec::new(),
-            client_id: String::new(),
+            author: String::new(),
             chained_effects: 0,
             is_disk_full: shared.storage.is_refusing(),
             trace: None,
@@ -118,7 +118,7 @@ impl<'a> Run<'a> {
     /// Runs the rules that select a message.
     pub(crate) fn message(&mut self, message: &Message, sender: Option<Sender<'_>>) {
         if self.chain.is_empty() && !self.active.functions.is_empty() {
-            self.client_id.replace_range(.., &client_id_of(&message.publisher));
+            self.author.replace_range(.., &message.publisher);
         }
         let verdict = self.verdict_of(&message.payload);
         let input =
@@ -143,24 +143,26 @@ impl<'a> Run<'a> {
     }
 
     /// Runs the rules that select an event.
-    pub(crate) fn event(&mut self, event: Event, mut fields: Map) {
+    pub(crate) fn event(&mut self, Raised { event, mut fields, author }: Raised) {
         let (node, now) = (self.active.node.as_str(), self.now.wall.0);
         extend(
             &mut fields,
             [("event", event.name().into()), ("timestamp", now.into()), ("node", node.into())],
         );
         self.chained_effects = 0;
-        self.client_id.clear();
+        let mut client_id = String::new();
         if let Some(Value::Str(id)) = fields.get(&b"clientid"[..]) {
-            self.client_id += &String::from_utf8_lossy(id);
+            client_id += &String::from_utf8_lossy(id);
         }
+        // A client that is not admitted has no principal, whatever its ClientId holds.
+        self.author = author.map_or_else(|| client_id.replace('\0', ""), |it| it.to_string());
         for rule in self.active.rules.for_event(event) {
             self.apply(rule, rule.run(&fields, now));
         }
         let fields = Value::from(fields);
         for function in self.active.functions.iter().filter(|it| it.event_bits() & event.bit() != 0)
         {
-            self.call(function, (Trigger::Event, event.name(), &self.client_id), fields.text());
+            self.call(function, (Trigger::Event, event.name(), &client_id), fields.text());
         }
     }
 
@@ -222,7 +224,7 @@ impl<'a> Run<'a> {
             (topic.to_owned(), client_id.to_owned(), self.callers.clone());
         function
             .activity()
-            .offer_for(&self.client_id, Call { trigger, topic, client_id, payload, callers })
+            .offer_for(&self.author, Call { trigger, topic, client_id, payload, callers })
     }
 
     /// Runs the actions of the windows that have ended.

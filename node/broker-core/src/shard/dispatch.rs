@@ -166,7 +166,7 @@ impl Shard {
             }
             Mail::Outputs(outputs) => self.take_outputs(*outputs, now),
             Mail::Ingress(ingress) => self.handle_ingress(ingress, now),
-            Mail::Event(event, fields) => self.tally.events.push(event, fields),
+            Mail::Event(event, fields) => self.tally.events.push(event, fields, None),
             Mail::CloseWindows => self.close_windows(now),
             Mail::Query(query, reply) => {
                 self.tally.flush(&self.shared);

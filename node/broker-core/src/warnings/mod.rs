@@ -5,7 +5,7 @@ mod tests;
 
 use verge_model::{Circle, NodeKey, Now, Point, Reach, UnixMillis};
 use verge_warnings::{Host, Retained};
-pub use verge_warnings::{Settings, WarningView, Warnings};
+pub use verge_warnings::{Settings, SiteView, WarningView, Warnings};
 
 use crate::extension::V2x;
 use crate::shard::api::SessionNo;

@@ -9,7 +9,7 @@ export const QOS_1: u32 = 1;
 export const QOS_2: u32 = 2;
 export const RETAIN: u32 = 4;
 
-export enum Field { Trigger, Topic, Payload, ClientId, Node, Config }
+export enum Field { Trigger, Topic, Payload, ClientId, Node, Config, Principal, Realm }
 
 /** The common fields of a V2X message. An unavailable field is NaN. */
 export class V2x {

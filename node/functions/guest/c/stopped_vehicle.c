@@ -20,7 +20,7 @@
 // TimestampIts counts from 2004 and includes the five leap seconds since then.
 #define ITS_EPOCH_MS (1072915200000 - 5000)
 
-// A station id is unique only among the topics that are the same up to their level `cam`.
+// A station id is unique only for one principal, among the topics that are the same up to their level `cam`.
 struct key {
     uint64_t namespace_hash, station;
 };
@@ -64,7 +64,9 @@ int32_t verge_call(void) {
     struct verge_position position = {cam.lat, cam.lon};
     bool stopped = cam.speed < STOPPED_SPEED_MAX;
 
-    struct key key = {hash_of(VERGE_TOPIC, true), station};
+    // A client chooses its ClientId and its station id, but not its principal.
+    uint64_t sender_hash = hash_of(VERGE_PRINCIPAL, false) * 31 + hash_of(VERGE_REALM, false);
+    struct key key = {hash_of(VERGE_TOPIC, true) ^ sender_hash, station};
     uint64_t client_hash = hash_of(VERGE_CLIENT_ID, false), topic_hash = hash_of(VERGE_TOPIC, false);
     struct stop stop;
     bool known = verge_kv_get(&key, sizeof key, &stop, sizeof stop) == sizeof stop;
@@ -130,7 +132,8 @@ static uint32_t find_cam(const char *topic, uint32_t len) {
 // FNV-1a
 static uint64_t hash_of(int32_t field, bool up_to_cam) {
     char text[TOPIC_BYTES_MAX];
-    uint32_t len = (uint32_t)verge_get(field, text, sizeof text);
+    int32_t found = verge_get(field, text, sizeof text);
+    uint32_t len = found < 0 ? 0 : (uint32_t)found;
     if (len > sizeof text) len = sizeof text;
     if (up_to_cam) len = find_cam(text, len);
     uint64_t hash = 0xcbf29ce484222325;

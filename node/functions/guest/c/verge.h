@@ -18,7 +18,7 @@ enum verge_error {
     VERGE_ABSENT = -1,  // no such key, or the payload is no V2X message
     VERGE_DENIED = -2,  // not allowed by --publish or --sink
     VERGE_INVALID = -3, // an argument is malformed or too long
-    VERGE_FULL = -4,    // the key-value state is at its limit
+    VERGE_FULL = -4,    // the key-value state is at its limit for this sender
 };
 
 enum verge_field {
@@ -28,6 +28,8 @@ enum verge_field {
     VERGE_CLIENT_ID = 3,
     VERGE_NODE = 4,
     VERGE_CONFIG = 5, // the text given with --config
+    VERGE_PRINCIPAL = 6, // the sender's verified name, or empty; VERGE_INVALID at older nodes
+    VERGE_REALM = 7,
 };
 
 enum verge_flags { VERGE_QOS_0 = 0, VERGE_QOS_1 = 1, VERGE_QOS_2 = 2, VERGE_RETAIN = 4 };

@@ -2,7 +2,7 @@
 
 use super::malformed;
 use crate::error::Result;
-use crate::summary::BSM_ID;
+use crate::summary::{BSM_ID, unix_time};
 
 const ETHER_TYPE: [u8; 2] = [0x89, 0x47];
 const LLC_SNAP: [u8; 8] = [0xaa, 0xaa, 3, 0, 0, 0, ETHER_TYPE[0], ETHER_TYPE[1]];
@@ -50,6 +50,16 @@ impl<'a> Frame<'a> {
             _ => None,
         };
         of_packet(packet.ok_or_else(|| malformed("it begins with no known header"))?)
+    }
+
+    /// The generation time in the header of signed data, in milliseconds since 1970. It is not verified.
+    pub(crate) fn signed_at(&self) -> Option<u64> {
+        const HAS_GENERATION_TIME: u8 = 0x40;
+        let data = unsecured_data(self.secured).filter(|_| self.secured.starts_with(&[3, 0x81]))?;
+        let end = data.as_ptr_range().end.addr() - self.secured.as_ptr().addr();
+        let [present, application_bytes, rest @ ..] = self.secured.get(end..)? else { return None };
+        let time = rest.get(usize::from(*application_bytes)..)?.first_chunk()?;
+        (present & HAS_GENERATION_TIME != 0).then(|| unix_time(u64::from_be_bytes(*time) / 1_000))
     }
 
     /// The same headers around another message, without a signature.

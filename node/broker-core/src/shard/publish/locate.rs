@@ -1,9 +1,10 @@
 //! Finds the position of a message and of its publisher, in user properties or a V2X payload, and
 //! what that publisher may do to warnings.
 
-use verge_model::Now;
+use std::sync::Arc;
+
+use verge_model::{ClientId, Now};
 use verge_mqtt_proto::InboundPublish;
-use verge_mqtt_proto::message::Message;
 use verge_v2x::Verdict;
 use verge_warnings::accept::{Privilege, Publisher};
 use verge_warnings::v2x::Reading;
@@ -21,6 +22,7 @@ impl Shard {
         (id, no): (ConnId, SessionNo),
         topic: &str,
         publish: &InboundPublish<'_>,
+        verdict: Option<Verdict>,
         now: Now,
     ) -> Option<(Box<Reading>, Box<Topic>)> {
         let properties = publish.properties.as_deref();
@@ -31,6 +33,10 @@ impl Shard {
         let v2x = Some(&self.shared.extensions.v2x).filter(|it| it.reads(topic))?;
         let author = self.authors.of(self.sessions.get(&no)?);
         let mut reading = v2x.read(topic, publish.payload, author, now.wall)?;
+        if matches!(verdict, Some(Ok(_))) && reading.is_warning() {
+            let author = Arc::clone(author);
+            reading.assign(&v2x.warnings, &self.publisher(id, &author, verdict), now.wall);
+        }
         if says {
             reading.publish_at(self.positions.of(id)?);
         } else if let Some(at) = reading.own_position() {
@@ -46,20 +52,28 @@ impl Shard {
     pub(super) fn publisher(
         &self,
         id: ConnId,
-        message: &Message,
+        author: &ClientId,
         verdict: Option<Verdict>,
     ) -> Publisher {
-        let roles = &self.shared.warnings().settings.roles;
-        let privilege = match self.conns.get(&id).and_then(|conn| self.authz.client(conn)) {
-            _ if self.is_of_operator(id) => Privilege::Api,
-            Some(client)
-                if !roles.is_empty() && self.authz.policy().has_any_role(&client, roles) =>
-            {
-                Privilege::Role
-            }
-            Some(_) | None => Privilege::None,
+        let settings = &self.shared.warnings().settings;
+        let conn = self.conns.get(&id);
+        let client = conn.and_then(|conn| self.authz.client(conn));
+        let has_any = |roles: &[String]| {
+            !roles.is_empty()
+                && client.as_ref().is_some_and(|it| self.authz.policy().has_any_role(it, roles))
         };
-        Publisher { signer: verdict.and_then(Result::ok), privilege, ..Publisher::of(message) }
+        let privilege = match () {
+            () if self.is_of_operator(id) => Privilege::Api,
+            () if has_any(&settings.roles) => Privilege::Role,
+            () => Privilege::None,
+        };
+        let is_gateway = conn.is_some_and(|it| it.is_of_api()) || has_any(&settings.gateway_roles);
+        Publisher {
+            author: Arc::clone(author),
+            signer: verdict.and_then(Result::ok),
+            privilege,
+            is_gateway,
+        }
     }
 
     /// Of the admin API's routes, only those for warnings log in as a superuser.

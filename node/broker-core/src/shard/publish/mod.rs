@@ -214,7 +214,7 @@ impl Shard {
         };
         let mut reading = None;
         if publish.properties.is_some() || self.shared.extensions.v2x.is_on() {
-            (reading, known) = match self.locate((via.conn, no), name, publish, now) {
+            (reading, known) = match self.locate((via.conn, no), name, publish, verdict, now) {
                 Some((reading, topic)) => (Some(reading), Some(topic)),
                 None => (None, known),
             };
@@ -296,7 +296,7 @@ impl Shard {
             if let Some(draft) = reading.as_ref().and_then(|it| it.draft.as_deref())
                 && let Err(cause) = self.shared.warnings().permits(
                     draft,
-                    &self.publisher(via.conn, &message, verdict),
+                    &self.publisher(via.conn, &message.publisher, verdict),
                     now.wall,
                 )
             {
@@ -322,7 +322,7 @@ impl Shard {
                 &mut self.turn.batch,
             ),
             Some(draft) => {
-                let version = (draft, &self.publisher(via.conn, &message, verdict));
+                let version = (draft, &self.publisher(via.conn, &message.publisher, verdict));
                 match self.planner.plan_version(
                     version,
                     &topic,

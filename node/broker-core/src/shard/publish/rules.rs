@@ -55,7 +55,11 @@ impl Shard {
             MessageInput { message, sender, verdict: None, node: &active.node, now: now.wall }
                 .all();
         extend(&mut fields, [("validation", validation.into())]);
-        self.tally.events.push(Event::ValidationFailed, fields);
+        self.tally.events.push(
+            Event::ValidationFailed,
+            fields,
+            Some(Arc::clone(&message.publisher)),
+        );
     }
 
     /// Runs the rules of a message that has been planned. Its acknowledgement then waits for
@@ -79,10 +83,11 @@ impl Shard {
             let mut fields =
                 MessageInput { message, sender, verdict, node: &active.node, now: now.wall }.all();
             extend(&mut fields, [("reason", "no_subscribers".into())]);
-            self.tally.events.push(Event::Dropped, fields);
+            self.tally.events.push(Event::Dropped, fields, Some(Arc::clone(&message.publisher)));
         }
         let is_v2x = verdict.is_some() || self.shared.extensions.v2x.is_on();
-        let publisher = from.filter(|_| is_v2x).map(|(id, _)| self.publisher(id, message, None));
+        let publisher =
+            from.filter(|_| is_v2x).map(|(id, _)| self.publisher(id, &message.publisher, None));
         let mut run =
             Run::new((&self.shared, &active), &mut self.planner, &mut self.turn.batch, now);
         (run.publisher, run.verified) =
@@ -145,9 +150,7 @@ impl Shard {
         // What rules publish can end a connection, which is another event.
         while !self.tally.events.0.is_empty() {
             let events = std::mem::take(&mut self.tally.events.0);
-            self.with_run(now, |run| {
-                events.into_iter().for_each(|(event, fields)| run.event(event, fields))
-            });
+            self.with_run(now, |run| events.into_iter().for_each(|it| run.event(it)));
         }
     }
 
@@ -295,6 +298,6 @@ Err(cause) => tracing::warn!(source = &**source.text(), %cause, "a bridged messa
             ],
         );
         extend(&mut fields, more);
-        self.tally.events.push(event, fields);
+        self.tally.events.push(event, fields, conn.client.as_ref().map(|it| it.author()));
     }
 }

@@ -69,6 +69,16 @@ pub fn client_id() -> String {
     text(3)
 }
 
+/// The verified name of the sender, which a ClientId is not. Empty for an anonymous one.
+pub fn principal() -> String {
+    text(6)
+}
+
+/// The realm of the sender, or empty.
+pub fn realm() -> String {
+    text(7)
+}
+
 /// The name of the node that runs this call.
 pub fn node() -> String {
     text(4)
