@@ -194,6 +194,8 @@ impl Node {
         let urls: Vec<Arc<str>> = listeners.iter().map(|listener| listener.url().clone()).collect();
         let file_server = FileServer::bind(&config, live.as_ref())
             .map_err(|it| StartError::Access(it.to_string()))?;
+        let radios =
+            crate::radio::Radios::bind(&config).map_err(|it| StartError::Access(it.to_string()))?;
         let links = config.mesh.is_on().then(|| links_config(&config.mesh, id, config.node.role));
         let links = links.transpose()?;
 
@@ -402,6 +404,9 @@ impl Node {
         };
         let doors = clients.serve(shards, &mut threads)?;
         let inner = InnerListener::new(doors.doorman.clone(), config.storage.promise.0);
+        let of_radios = InnerListener::new(doors.doorman.clone(), config.storage.promise.0);
+        let radio_counts = radios.counts();
+        threads.radios = radios.spawn(&config, of_radios, alarm.clone(), admin_stopped.clone())?;
         let hub = mailboxes.hub.clone();
         let (remote, inbox) =
             Remote::new(&config, Box::new(move |to, frame| hub.send_admin(to, frame)));
@@ -424,6 +429,7 @@ impl Node {
                 .with_fleet(Arc::clone(&fleet), tuned.tuner())
                 .with_mesh(links.clone())
                 .with_hub(mailboxes.hub.clone())
+                .with_radios(radio_counts)
                 .with_files(Arc::clone(&files))
                 .with_admin(Arc::clone(&guard))
                 .with_rules(Arc::clone(&rules)),

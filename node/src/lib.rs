@@ -41,6 +41,7 @@ pub mod mesh;
 mod packet_trace;
 mod payload;
 mod preflight;
+mod radio;
 mod reload;
 pub mod rules;
 pub mod shard;

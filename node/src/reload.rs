@@ -29,6 +29,7 @@ use crate::files::FileService;
 use crate::listener::advertise::Advertiser;
 use crate::listener::{Doorman, ListenError, Listener, Opening};
 use crate::mailbox::hub::HubMailbox;
+use crate::radio;
 use crate::tls::live::{Live, Material};
 use verge_broker_core::internal::ToHub;
 
@@ -90,6 +91,7 @@ pub struct Listeners {
     source: Reread,
     fleet: Option<Arc<Fleet>>,
     files: Option<Arc<FileService>>,
+    radios: Arc<[radio::Counts]>,
     /// A lock, since the admin API and a signal may ask at once. Nobody else waits for it.
     state: Mutex<State>,
 }
@@ -161,7 +163,14 @@ impl Listeners {
         for listener in opened {
             state.serve(listener, &doors);
         }
-        Self { doors, source, fleet: None, files: None, state: Mutex::new(state) }
+        Self {
+            doors,
+            source,
+            fleet: None,
+            files: None,
+            radios: Arc::default(),
+            state: Mutex::new(state),
+        }
     }
 
     /// The same, with links whose certificates are read again as well.
@@ -240,6 +249,14 @@ impl Listeners {
 
     pub(crate) fn with_files(self, files: Arc<FileService>) -> Self {
         Self { files: Some(files), ..self }
+    }
+
+    pub(crate) fn with_radios(self, radios: Arc<[radio::Counts]>) -> Self {
+        Self { radios, ..self }
+    }
+
+    pub(crate) fn radios(&self) -> &[radio::Counts] {
+        &self.radios
     }
 
     pub(crate) fn files(&self) -> Option<&Arc<FileService>> {
@@ -402,6 +419,10 @@ impl State {
             changed: Vec::new(),
             waiting: waiting.iter().map(|key| format!("{key}: from the next start on")).collect(),
         };
+
+        if wanted.tiles() != doors.doorman.shared.extensions.v2x.tiles() {
+            done.waiting.push("topics.tile: from the next start on".to_owned());
+        }
 
         // Everything that may be wrong, before anything changes.
         let mut next = self.config.clone();

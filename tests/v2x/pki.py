@@ -8,7 +8,7 @@ import hashlib
 import asn1tools
 import ecdsa
 from flexstack.security.security_asn1 import SECURITY_ASN1_DESCRIPTIONS
-from messages import ITS_EPOCH_MS, now_ms
+from messages import ITS_EPOCH_MS, coordinates, now_ms
 
 ASN = asn1tools.compile_string(SECURITY_ASN1_DESCRIPTIONS, "oer")
 CAM, DENM, MAPEM, IVIM = 36, 37, 138, 139
@@ -86,7 +86,7 @@ class Holder:
         )
         return self
 
-    def sign(self, message, application, by_digest=False, age_ms=0):
+    def sign(self, message, application, by_digest=False, age_ms=0, at=None):
         """A secured packet of GeoNetworking."""
         inner = message if isinstance(message, bytes) else message.geonetworking()[4:]
         data = {
@@ -97,6 +97,8 @@ class Holder:
             "psid": application,
             "generationTime": (now_ms() - age_ms - ITS_EPOCH_MS) * 1000,
         }
+        if at:
+            header["generationLocation"] = coordinates(at) | {"elevation": 0}
         body = {"payload": {"data": data}, "headerInfo": header}
         signed = {
             "hashId": self.algorithm,

@@ -56,10 +56,10 @@ def spatem(*numbers, phase="stop-And-Remain", station=1):
     )
 
 
-def ivim(place=None, zone=(), ahead_ms=0, stamped=True):
+def ivim(place=None, zone=(), ahead_ms=0, stamped=True, provider=1):
     """Without a place it is a cancellation."""
     mandatory = {
-        "serviceProviderId": {"countryCode": (1, 10), "providerIdentifier": 1},
+        "serviceProviderId": {"countryCode": (1, 10), "providerIdentifier": provider},
         "iviIdentificationNumber": 1,
         "timeStamp": now_ms() + ahead_ms - ITS_EPOCH_MS,
         "iviStatus": 0 if place else 2,

@@ -13,3 +13,4 @@ pub use crate::places::destinations::Destination;
 pub use crate::places::surroundings::{Lookout, Purpose, Surrounding};
 pub use crate::things::driver::ThingTurn;
 pub use crate::work_queues::QueueMail;
+pub use verge_warnings::v2x::Radio;

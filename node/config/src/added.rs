@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use verge_model::Role;
 
+use crate::radios::{self, AddedTopic, RadioSection};
 use crate::topology::{AddedAuth, AddedMesh, AddedRetained};
 use crate::vehicles::{
     self, AddedAdmin, AddedListener, AddedSession, AddedShutdown, AddedWarnings,
@@ -16,6 +17,10 @@ use crate::{Config, ConfigError};
 pub struct Added {
     /// One for each of `[[listeners]]`, or none if all have their defaults.
     pub(crate) listeners: Vec<AddedListener>,
+    /// The same for `[[topics]]`.
+    pub(crate) topics: Vec<AddedTopic>,
+    /// `[[radios]]`
+    pub radios: Vec<RadioSection>,
     /// `[session]`
     pub session: AddedSession,
     /// `[admin]`
@@ -45,6 +50,8 @@ impl Added {
     pub(crate) fn defaults(_role: Role) -> Self {
         Self {
             listeners: Vec::new(),
+            topics: Vec::new(),
+            radios: Vec::new(),
             session: <_>::default(),
             admin: <_>::default(),
             warnings: <_>::default(),
@@ -64,6 +71,7 @@ impl Added {
             return crate::check::wrong("queue.example_max = 0: at least 1".to_owned());
         }
         vehicles::check_listeners(&self.listeners, released)?;
+        radios::check(&self.radios, released)?;
         self.session.check()?;
         self.admin.check(released)?;
         self.retained.check()?;
@@ -75,6 +83,7 @@ impl Added {
 pub(crate) fn of_entry(list: &str, entry: &Value) -> Option<Result<Value, serde_json::Error>> {
     match list {
         "listeners" => Some(AddedListener::deserialize(entry).and_then(serde_json::to_value)),
+        "topics" => Some(AddedTopic::deserialize(entry).and_then(serde_json::to_value)),
         _ => None,
     }
 }

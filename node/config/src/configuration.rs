@@ -12,6 +12,8 @@ use crate::load::{at_mut, keys};
 use crate::sections::ListenerSection;
 use crate::vehicles::{self, AddedListener, Redirect};
 use crate::{Config, Source};
+use verge_mqtt_proto::TopicFilter;
+use verge_v2x::tile::Tile;
 
 /// It dereferences to its released keys.
 #[derive(Debug, Clone)]
@@ -30,6 +32,16 @@ impl Configuration {
         let added =
             self.added.listeners.iter().cloned().chain(std::iter::repeat_with(<_>::default));
         self.config.listeners.iter().zip(added)
+    }
+
+    /// The filters of `[[topics]]` that have a tile.
+    #[must_use]
+    pub fn tiles(&self) -> Vec<(TopicFilter, Tile)> {
+        let all = self.config.topics.iter().zip(&self.added.topics);
+        all.filter_map(|(it, added)| {
+            TopicFilter::parse(&it.filter).ok().zip(added.tile.as_ref().map(|it| it.0))
+        })
+        .collect()
     }
 
     /// Whether anything uses the certificate of `[tls]`.

@@ -39,6 +39,8 @@ pub(crate) enum Kind {
     Map,
     /// The actions of a rule.
     Actions,
+    /// The tables of `[[radios.send]]`.
+    Sends,
     /// A list of tables. Their keys follow it in [`KEYS`].
     Tables,
 }
@@ -261,6 +263,7 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("topics.filter", Text, "topics that the rule applies to"),
     ("topics.class", Choice(&["safety", "control", "telemetry", "bulk"]), "priority class"),
     ("topics.scope", Scope, "how far messages travel: node, region, mesh or radius:METRES"),
+    ("topics.tile", Text, "levels that give a message its place, as in \"geohash:3-9\" or \"quadkey:6-\""),
     ("topics.promise", PROMISE, "overrides the listener's durability level"),
     ("topics.queue_policy", POLICY, "overrides the session's queue policy"),
     ("uplink.select", List(&Text), "topic filters whose messages go to the cloud tier"),
@@ -301,6 +304,15 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("v2x.topics", List(&Text), "filters whose payloads are ETSI messages, routed by their own positions"),
     ("v2x.relevance_default_m", Count, "relevance distance in metres of a DENM that has none"),
     ("v2x.node_range_m", Count, "distance in metres within which a roadside unit gets warnings before any client is there"),
+    ("radios", Tables, "roadside radios, which exchange V2X messages with this node over UDP"),
+    ("radios.name", Text, "it publishes and subscribes as the client radio:NAME"),
+    ("radios.listen", Address, "UDP address that the radio sends to"),
+    ("radios.from", List(&Network), "addresses or networks whose datagrams are taken"),
+    ("radios.skip_bytes", Size, "size of the radio's header before each message"),
+    ("radios.topic", Text, "topic of its messages, with ${type}, ${station} and ${geohash:N}"),
+    ("radios.rate_max", Count, "maximum datagrams a second"),
+    ("radios.trust_warnings", Flag, "its DENMs raise warnings without a valid signature; for a radio that verifies"),
+    ("radios.send", Kind::Sends, "what the radio is sent: tables with filter, to and format"),
     ("warnings.topics", List(&Text), "filters on which a DENM raises a warning; if empty, V2X topics whose first type level is denm"),
     ("warnings.site_topics", List(&Text), "the same for storing MAPEMs, SPATEMs and IVIMs"),
     ("warnings.namespace_levels", Count, "leading topic levels within which an action id is unique; 0 takes them from v2x.topics"),
@@ -387,7 +399,8 @@ const RELOADED: &[&str] = &[
 /// Whether a reload applies a change of `key`. Other keys need a restart.
 #[must_use]
 pub fn is_reloaded(key: &str) -> bool {
-    RELOADED.iter().any(|known| key == *known || field_of(known, key).is_some())
+    key != "topics.tile"
+        && RELOADED.iter().any(|known| key == *known || field_of(known, key).is_some())
 }
 
 /// The kind of a key; `None` if there is no such key.
@@ -459,7 +472,7 @@ mod tests {
     fn every_kind_matches_the_type_of_its_key() {
         for (key, value) in declared() {
             let fits = match kind(&key).unwrap() {
-                Kind::Actions => value.is_array(),
+                Kind::Actions | Kind::Sends => value.is_array(),
                 Flag => value.is_boolean(),
                 Count => value.is_u64() && !key.contains("bytes"),
                 Size => value.is_u64() && key.contains("bytes"),

@@ -26,6 +26,7 @@ mod listeners;
 pub mod load;
 pub mod memory;
 pub mod profile;
+mod radios;
 #[cfg(test)]
 mod reference;
 mod released;
@@ -44,9 +45,14 @@ mod vehicles;
 pub mod internal {
     pub use crate::added::Added;
     pub use crate::configuration::Configuration;
+    pub use crate::radios::{
+        AddedTopic, RadioSection, RadioTopic, RadioTopicError, SendFormat, SendSection, TopicPart,
+        TxMode,
+    };
     pub use crate::topology::{AddedAuth, AddedMesh, AddedRetained, Topology};
     pub use crate::vehicles::{
-        AddedAdmin, AddedListener, AddedSession, AddedShutdown, Advertise, AdvertiseError, Redirect,
+        AddedAdmin, AddedListener, AddedSession, AddedShutdown, AddedWarnings, Advertise,
+        AdvertiseError, Redirect,
     };
 }
 

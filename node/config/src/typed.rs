@@ -33,7 +33,7 @@ pub(crate) fn normalise(key: &str, kind: Kind, value: Value) -> Value {
         Kind::Text => value.as_i64().map(|number| Value::from(number.to_string())),
         Kind::List(item) => return list(key, *item, value),
         Kind::Map => map(&value),
-        Kind::Actions => return Value::Array(as_list(value)),
+        Kind::Actions | Kind::Sends => return Value::Array(as_list(value)),
         Kind::Tables => None,
     };
     converted.unwrap_or(value)
@@ -82,6 +82,7 @@ pub(crate) fn complaint(
         }
         Kind::Map => r#"expected a table of texts, such as { name = "value" }"#.to_owned(),
         Kind::Actions if error.to_string().contains(" field `") => parsed(true, ""),
+        Kind::Sends => format!("{error}; each [[radios.send]] has at least filter and to"),
         Kind::Actions => {
             r#"expected actions of type republish, log, sink, webhook or bridge, such as [{ type = "sink", name = "out" }]"#.to_owned()
         }

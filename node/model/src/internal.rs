@@ -8,3 +8,9 @@ pub mod writer;
 
 /// The principal of messages that rules publish. No client can authenticate under it.
 pub const RULE_PRINCIPAL: &str = "\u{1}rule";
+
+/// The listener through which a node's radios are its clients.
+pub const RADIO_LISTENER: &str = "radio";
+
+/// The user property of what a radio has received, with that radio's name.
+pub const RADIO_PROPERTY: &str = "verge-radio";

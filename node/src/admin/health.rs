@@ -62,6 +62,7 @@ impl Admin {
             .chain(super::catch_up::warning(self.shared.catch_up()))
             .chain(super::custody::warnings(self))
             .chain(super::nearest::warnings(self))
+            .chain(self.listeners.radios().iter().flat_map(crate::radio::Counts::warnings))
             .chain(security)
             .chain(self.rules.warnings())
             .chain(super::things::warnings(&self.shared.things))

@@ -105,7 +105,7 @@ async fn told_by_server(admin: &Admin, at: Point) -> Vec<Destination> {
 /// What is wrong for vehicles at this node, or on their way to it.
 pub(super) fn warnings(admin: &Admin) -> Vec<String> {
     let unserved = admin.shared.places.unserved(verge_runtime::clock::wall());
-    let source = match admin.shared.extensions.v2x.is_on() {
+    let source = match !admin.shared.extensions.v2x.decoded_topics().is_empty() {
         true => "they must publish CAMs to v2x.topics, or send verge-position",
         false => "set v2x.topics so that CAMs are read, or let them send verge-position",
     };

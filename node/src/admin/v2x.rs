@@ -134,4 +134,5 @@ pub(super) fn metrics(admin: &Admin) -> String {
             "Verified messages, by verdict",
             v2x.signed.counts().map(by("verdict")),
         )
+        + &crate::radio::Counts::metrics(admin.listeners.radios(), &admin.shared)
 }

@@ -3,6 +3,7 @@
 use verge_broker_core::extension::{
     DelayedBounds, EventSettings, Extensions, QueueSettings, TopicMetrics,
 };
+use verge_broker_core::internal::Radio;
 use verge_broker_core::router::{GroupStrategy, SharedSettings};
 use verge_config::extensions::{
     EventScope, auto_subscriptions, counted_topics, events, rewrites, session_rules,
@@ -50,6 +51,8 @@ pub(super) fn extensions(
             MissingFeature::new("signatures")
         )));
     }
+    let radios = config.added.radios.iter();
+    let radios = radios.map(|it| Radio::new(it.client_id().into(), it.trust_warnings));
     Ok(Extensions {
         rewrites: rewrites(config)?,
         auto_subscribe: auto_subscriptions(config)?,
@@ -64,7 +67,9 @@ pub(super) fn extensions(
         },
         topic_metrics,
         v2x: verge_config::v2x::compile(config)?
-            .with_gateway_roles(config.added.warnings.gateway_roles.clone()),
+            .with_gateway_roles(config.added.warnings.gateway_roles.clone())
+            .with_tiles(config.tiles())
+            .with_radios(radios.collect()),
         ..Extensions::default()
     })
 }

@@ -152,7 +152,10 @@ impl Node {
         done &= threads::join_by(threads.mesh.take(), deadline);
         self.admin_stop.send_replace(true);
         done &= threads::join_by(threads.fleet.take(), deadline);
-        done &= threads::join_by(threads.things.take(), deadline);
+        done &= threads::join_by(
+            threads.things.take().into_iter().chain(threads.radios.take()),
+            deadline,
+        );
         done &= threads::join_by(threads.sys.take(), deadline);
         done &= threads::join_by(threads.disk.take(), deadline);
         let memory = threads.memory.take();

@@ -15,6 +15,7 @@ pub(super) struct Threads {
     pub(super) shards: Vec<JoinHandle<()>>,
     pub(super) sys: Option<JoinHandle<()>>,
     pub(super) things: Option<JoinHandle<()>>,
+    pub(super) radios: Option<JoinHandle<()>>,
     pub(super) fleet: Option<JoinHandle<()>>,
     pub(super) disk: Option<JoinHandle<()>>,
     pub(super) memory: Option<JoinHandle<()>>,
@@ -26,11 +27,12 @@ pub(super) struct Threads {
 impl Drop for Threads {
     /// Of a node that did not start nothing goes on: the store is closed before the process may end.
     fn drop(&mut self) {
-        let Self { shards, sys, things, fleet, disk, memory, mesh, admin, writer } = self;
+        let Self { shards, sys, things, radios, fleet, disk, memory, mesh, admin, writer } = self;
         let left = shards
             .drain(..)
             .chain(sys.take())
             .chain(things.take())
+            .chain(radios.take())
             .chain(fleet.take())
             .chain(disk.take())
             .chain(memory.take())

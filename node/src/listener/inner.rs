@@ -1,4 +1,4 @@
-//! Connections from within the process, through which the admin API publishes and subscribes.
+//! Connections from within the process, through which the admin API and radios publish and subscribe.
 //!
 //! A shard serves one end of a socket pair like any client's socket, so permissions, limits, rules
 //! and acknowledgements apply unchanged.
@@ -11,6 +11,7 @@ use tokio::net::UnixStream;
 use verge_access::Login;
 use verge_broker_core::shard::api::{Admission, ConnectionInfo, ShardIndex};
 use verge_model::ClientKey;
+use verge_model::internal::RADIO_LISTENER;
 use verge_model::wire::API_LISTENER;
 use verge_storage::Promise;
 
@@ -61,6 +62,27 @@ impl InnerListener {
         (peer, login): (SocketAddr, Login),
         connect: Vec<u8>,
     ) -> io::Result<UnixStream> {
+        self.open_through(API_LISTENER, client, (peer, login), connect).await
+    }
+
+    /// Connects one of `[[radios]]`.
+    pub(crate) async fn open_radio(
+        &self,
+        client: &ClientKey,
+        peer: SocketAddr,
+        connect: Vec<u8>,
+    ) -> io::Result<UnixStream> {
+        let login = Login { behind_proxy: true, ..Login::default() };
+        self.open_through(RADIO_LISTENER, client, (peer, login), connect).await
+    }
+
+    async fn open_through(
+        &self,
+        listener: &str,
+        client: &ClientKey,
+        (peer, login): (SocketAddr, Login),
+        connect: Vec<u8>,
+    ) -> io::Result<UnixStream> {
         let full = || io::Error::other(format!("{CONNECTIONS_MAX} calls are running"));
         let seat = self.seats.take(CONNECTIONS_MAX).ok_or_else(full)?;
         let place = self.doorman.room.place(seat, true).map_err(io::Error::other)?;
@@ -69,7 +91,7 @@ impl InnerListener {
         let transport = Transport::bare(OwnedFd::from(theirs.into_std()?).into());
         let info = ConnectionInfo {
             peer,
-            listener: API_LISTENER.into(),
+            listener: listener.into(),
             certificate_subject: None,
             promise: self.promise,
             allow_anonymous: true,

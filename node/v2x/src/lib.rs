@@ -1,4 +1,4 @@
-//! Reads ETSI's CAM, DENM, CPM, SPATEM, MAPEM and IVIM, and the BSM of SAE J2735. The crate does no I/O.
+//! Reads ETSI's CAM, DENM, CPM, SPATEM, MAPEM and IVIM, and SAE J2735's BSM, PSM, MAP and SPaT. The crate does no I/O.
 //!
 //! | what | module |
 //! |---|---|
@@ -6,6 +6,7 @@
 //! | the JSON of Orange's its-client, and of Vanetza-NAP | `envelope`, `vanetza`, `json` |
 //! | UPER, bare or in a frame (feature `etsi`) | `uper` |
 //! | intersections, road signs and zones | `site` |
+//! | the type of a message, and the place in its topic | `header`, `tile` |
 //! | the DENMs of an operator | `denm` |
 //! | the result of `verge-signatures` | `verdict` |
 //! | a CAM encoder for simulated vehicles (feature `etsi`) | `cam` |
@@ -15,11 +16,14 @@ mod cam;
 mod denm;
 mod envelope;
 mod error;
+mod header;
 mod json;
 mod site;
 mod summary;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
+pub mod tile;
 #[cfg(feature = "etsi")]
 mod uper;
 mod vanetza;
@@ -28,6 +32,7 @@ mod verdict;
 pub use self::denm::{denm_json, denm_uper, negation};
 use self::envelope::Envelope;
 pub use self::error::DecodeError;
+pub use self::header::Header;
 pub use self::site::Site;
 pub use self::summary::{Decoded, Kind, Summary, Termination, Warning};
 #[cfg(feature = "etsi")]
@@ -128,6 +133,10 @@ mod uper {
 
     pub(crate) fn decode(_payload: &[u8], _now: u64) -> Result<crate::Decoded> {
         Err(DecodeError::NotBuilt(MISSING))
+    }
+
+    pub(crate) fn header(_payload: &[u8]) -> Option<crate::Header> {
+        None
     }
 
     pub(crate) fn signed_at(_payload: &[u8]) -> Option<u64> {

@@ -16,8 +16,9 @@ pub(crate) const ITS_EPOCH_MS: u64 = 1_072_915_200_000 - LEAP_MS;
 const VALIDITY_DEFAULT: u32 = 600;
 pub(crate) const VALIDITY_MAX: u32 = 86_400;
 
-/// The message id of a BSM in SAE J2735.
+/// The message ids of a BSM and a PSM in SAE J2735.
 pub(crate) const BSM_ID: u8 = 20;
+pub(crate) const PSM_ID: u8 = 32;
 
 /// The upper bounds of the relevance distances in metres. The last is "over 10 km".
 pub(crate) const RELEVANCE_M: [u32; 8] = [50, 100, 200, 500, 1_000, 5_000, 10_000, 50_000];
@@ -82,7 +83,7 @@ pub struct Summary {
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Decoded {
-    /// Its common fields. A BSM has the kind of a CAM, whose purpose it shares.
+    /// Its common fields. A BSM and a PSM have the kind of a CAM, whose purpose they share.
     pub summary: Summary,
     /// Its time without a correction for leap seconds. This orders the versions of a warning, since
     /// only some of them may be corrected.
@@ -91,7 +92,8 @@ pub struct Decoded {
     pub site: Option<Site>,
     /// The points of a DENM's event zone, or of an IVIM's zones.
     pub(crate) zone: Vec<LatLon>,
-    pub(crate) is_bsm: bool,
+    /// The message id of a BSM or PSM.
+    pub(crate) safety_id: Option<u8>,
 }
 
 impl Decoded {
@@ -108,19 +110,26 @@ impl Decoded {
     /// The name of its type, in lower case.
     #[must_use]
     pub const fn type_name(&self) -> &'static str {
-        if self.is_bsm { "bsm" } else { self.summary.kind.name() }
+        match self.safety_id {
+            Some(PSM_ID) => "psm",
+            Some(_) => "bsm",
+            None => self.summary.kind.name(),
+        }
     }
 
-    /// The number of its type in its standard.
+    /// The number of its type in its standard. SAE's MAP and SPaT have those of ETSI's.
     #[must_use]
     pub const fn message_id(&self) -> u8 {
-        if self.is_bsm { BSM_ID } else { self.summary.kind as u8 }
+        match self.safety_id {
+            Some(id) => id,
+            None => self.summary.kind as u8,
+        }
     }
 }
 
 impl From<Summary> for Decoded {
     fn from(summary: Summary) -> Self {
-        Self { summary, stated_time: summary.time, site: None, zone: Vec::new(), is_bsm: false }
+        Self { summary, stated_time: summary.time, site: None, zone: Vec::new(), safety_id: None }
     }
 }
 

@@ -1,12 +1,13 @@
 //! Decodes UPER with the codecs of `c-its-parser`, by the message's id and protocol version.
 
-mod bsm;
 mod cpm;
 mod denm;
 mod fields;
 mod framing;
 mod ivim;
 mod ivim1;
+mod j2735;
+mod safety;
 mod sites;
 mod spatem1;
 mod version1;
@@ -20,21 +21,40 @@ use c_its_parser::standards::cpm_1::cpm_pdu_descriptions::CPM;
 use c_its_parser::standards::cpm_2_1_1::cpm_pdu_descriptions::CollectivePerceptionMessage;
 use c_its_parser::standards::denm_1_3_1::denm_pdu_descriptions as release1;
 use c_its_parser::standards::denm_2_2_1::denm_pdu_description::DENM;
+use c_its_parser::standards::dsrc_2_2_1::etsi_its_dsrc::{MapData, SPAT};
 use c_its_parser::standards::mapem_2_2_1::mapem_pdu_descriptions::MAPEM;
 use c_its_parser::standards::spatem_2_2_1::spatem_pdu_descriptions::SPATEM;
 use serde_json::Value;
 
-use self::bsm::Bsm;
 pub(crate) use self::denm::{denm, negation};
 pub use self::framing::Frame;
+use self::j2735::{MAP_ID, MessageFrame, SPAT_ID};
+use self::safety::Safety;
+use crate::Header;
 use crate::error::{DecodeError, Result};
-use crate::summary::{BSM_ID, Decoded, Kind};
+use crate::summary::{BSM_ID, Decoded, Kind, PSM_ID};
 
 /// Most characters of a codec's error that are kept.
 const ERROR_CHARS_MAX: usize = 160;
 
+/// The types of ETSI TS 102 894-2 that are not decoded.
+const OTHER_TYPES: [(u8, &str); 10] = [
+    (3, "poi"),
+    (7, "evrsr"),
+    (8, "tistpg"),
+    (9, "srem"),
+    (10, "ssem"),
+    (11, "evcsn"),
+    (12, "saem"),
+    (13, "rtcmem"),
+    (15, "imzm"),
+    (16, "vam"),
+];
+
 enum Message {
-    Bsm(Bsm),
+    Safety(Safety),
+    SaeMap(Box<MapData>),
+    SaeSpat(Box<SPAT>),
     CamV1(Box<version1::Cam>),
     Cam(Box<CAM>),
     DenmV1(Box<version1::Denm>),
@@ -53,7 +73,24 @@ enum Message {
 pub(crate) fn decode(payload: &[u8], now: u64) -> Result<Decoded> {
     let bytes = Frame::of(payload)?.message;
     let decoded = guarded(|| Ok(fields::of(&parse(bytes)?, now)))?;
-    Ok(Decoded { site: decoded.site.map(|it| it.with_content(bytes)), ..decoded })
+    let content = MessageFrame::of(bytes).map_or(bytes, |it| it.body);
+    Ok(Decoded { site: decoded.site.map(|it| it.with_content(content)), ..decoded })
+}
+
+pub(crate) fn header(payload: &[u8]) -> Option<Header> {
+    let bytes = Frame::of(payload).ok()?.message;
+    if let Some(MessageFrame { id, name, body }) = MessageFrame::of(bytes) {
+        let station_id = match id {
+            BSM_ID => Some(Safety::of_bsm(body)?.id()),
+            PSM_ID => Some(Safety::of_psm(body)?.id()),
+            _ => None,
+        };
+        return Some(Header { name, message_id: id, station_id });
+    }
+    let [1..=3, message_id, a, b, c, d, _, ..] = *bytes else { return None };
+    let decoded = Kind::ALL.into_iter().map(|it| (it as u8, it.name()));
+    let (_, name) = decoded.chain(OTHER_TYPES).find(|(id, _)| *id == message_id)?;
+    Some(Header { name, message_id, station_id: Some(u32::from_be_bytes([a, b, c, d])) })
 }
 
 pub(crate) fn signed_at(payload: &[u8]) -> Option<u64> {
@@ -65,7 +102,15 @@ pub(crate) fn to_json(payload: &[u8]) -> Result<String> {
         ungrouped(rasn::jer::encode(message).map_err(|error| malformed(error.kind))?)
     }
     guarded(|| match parse(Frame::of(payload)?.message)? {
-        Message::Bsm(message) => Ok(message.to_json().to_string()),
+        Message::Safety(message) => Ok(message.to_json().to_string()),
+        Message::SaeMap(message) => {
+            let mut value = serde_json::from_str(&jer(&*message)?)?;
+            j2735::shift_longitudes(&mut value);
+            Ok(serde_json::json!({"messageId": MAP_ID, "value": value}).to_string())
+        }
+        Message::SaeSpat(message) => {
+            Ok(format!(r#"{{"messageId":{SPAT_ID},"value":{}}}"#, jer(&*message)?))
+        }
         Message::CamV1(message) => jer(&*message),
         Message::Cam(message) => jer(&*message),
         Message::DenmV1(message) => jer(&*message),
@@ -137,10 +182,18 @@ fn parse(bytes: &[u8]) -> Result<Message> {
         leading(bytes).map(|(message, _)| Box::new(message))
     }
     let [version, id, ..] = *bytes else { return Err(malformed("it is too short")) };
+    let body = || MessageFrame::of(bytes).map(|it| it.body);
     match (Kind::ALL.into_iter().find(|kind| *kind as u8 == id), version) {
-        (None, 0) if id == BSM_ID => {
-            Bsm::parse(bytes).map(Message::Bsm).ok_or(DecodeError::Field("coreData"))
-        }
+        (None, 0) if id == BSM_ID => body()
+            .and_then(Safety::of_bsm)
+            .map(Message::Safety)
+            .ok_or(DecodeError::Field("coreData")),
+        (None, 0) if id == PSM_ID => body()
+            .and_then(Safety::of_psm)
+            .map(Message::Safety)
+            .ok_or(DecodeError::Field("position")),
+        (None, 0) if id == MAP_ID => uper(body().unwrap_or_default()).map(Message::SaeMap),
+        (None, 0) if id == SPAT_ID => uper(body().unwrap_or_default()).map(Message::SaeSpat),
         (None, _) => Err(DecodeError::MessageId(id)),
         (Some(Kind::Cam), 1) => uper(bytes).map(Message::CamV1),
         (Some(Kind::Cam), 2) => uper(bytes).map(Message::Cam),

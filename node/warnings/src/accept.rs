@@ -57,6 +57,8 @@ pub struct Publisher {
     pub privilege: Privilege,
     /// Whether it relays what other stations have signed.
     pub is_gateway: bool,
+    /// Whether only its signed DENMs change warnings.
+    pub needs_signature: bool,
 }
 
 impl Publisher {
@@ -64,10 +66,16 @@ impl Publisher {
         Self::named(&message.publisher)
     }
 
-    /// A bridge or a radio is a gateway.
-    pub fn named(author: &ClientId) -> Self {
+    /// A bridge is a gateway.
+    fn named(author: &ClientId) -> Self {
         let is_gateway = author.ends_with(RULE_PRINCIPAL);
-        Self { author: Arc::clone(author), signer: None, privilege: Privilege::None, is_gateway }
+        Self {
+            author: Arc::clone(author),
+            signer: None,
+            privilege: Privilege::None,
+            is_gateway,
+            needs_signature: false,
+        }
     }
 
     /// The certificates of one account are taken for those of one station. So a gateway has an account
@@ -317,6 +325,10 @@ impl Warnings {
             (before.as_deref(), draft.version(message, &publisher.author, reach, now));
         version.authority =
             publisher.authority(draft, known, now).inspect_err(|_| self.note(Event::NotOwner))?;
+        if is_warning && publisher.needs_signature && publisher.signer.is_none() {
+            self.note(Event::Unsigned);
+            return Ok(None);
+        }
         version.account = publisher.account(draft);
         let mut areas = draft.area.into_iter().chain(known.and_then(|it| it.current.area));
         if is_warning && !areas.all(|area| host.may_warn(area)) {

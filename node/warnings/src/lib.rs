@@ -89,10 +89,11 @@ pub enum Event {
     OtherTopic,
     Repaired,
     NoRoom,
+    Unsigned,
 }
 
 impl Event {
-    const NAMES: [&str; 10] = [
+    const NAMES: [&str; 11] = [
         "stored",
         "cancelled",
         "expired",
@@ -103,6 +104,7 @@ impl Event {
         "other_topic",
         "repaired",
         "no_room",
+        "unsigned",
     ];
 }
 

@@ -3,6 +3,7 @@
 //! A message counts as published at its position, and a CAM also locates its publisher. A DENM
 //! becomes a [warning](crate), and gets its area as user properties, which every node routes by.
 
+mod radios;
 mod signed;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,8 +16,10 @@ use verge_model::wire::POSITION;
 use verge_model::{Circle, Now, Point, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{OwnedPublishProperties, TopicFilter};
-use verge_v2x::{Decoded, Kind};
+use verge_v2x::tile::Tile;
+use verge_v2x::{Decoded, Header, Kind};
 
+pub use self::radios::Radio;
 pub use self::signed::{SignedTopics, Verification};
 use crate::accept::{Draft, Publisher};
 use crate::record::{Key, Namespace, Subject};
@@ -25,7 +28,11 @@ use crate::{Event, Settings, Warnings, legacy};
 /// The V2X settings, state and counts of a node.
 #[derive(Debug, Default)]
 pub struct V2x {
+    /// Those whose payloads are decoded, and then those of `tiles`.
     filters: Vec<TopicFilter>,
+    /// The topics that name their places.
+    tiles: Vec<(TopicFilter, Tile)>,
+    radios: Vec<Radio>,
     relevance_default_m: u32,
     decoded: AtomicU64,
     undecodable: AtomicU64,
@@ -58,7 +65,10 @@ pub struct Reading {
     /// Whom it concerns. For a message that is not stored, only its position.
     pub area: Option<Circle>,
     position: Option<Point>,
-    kind: Kind,
+    /// `None` if only its topic was read.
+    kind: Option<Kind>,
+    /// Whether the position is that of its topic.
+    is_of_tile: bool,
     /// What is stored of it.
     pub draft: Option<Box<Draft>>,
 }
@@ -83,6 +93,41 @@ impl V2x {
     pub fn with_gateway_roles(mut self, roles: Vec<String>) -> Self {
         self.warnings.settings.gateway_roles = roles;
         self
+    }
+
+    /// The same with the tiles of `[[topics]]`. It comes after [`Self::with_warnings`].
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_tiles(mut self, tiles: Vec<(TopicFilter, Tile)>) -> Self {
+        self.filters.extend(tiles.iter().map(|(filter, _)| filter.clone()));
+        Self { tiles, ..self }
+    }
+
+    #[doc(hidden)]
+    pub fn tiles(&self) -> &[(TopicFilter, Tile)] {
+        &self.tiles
+    }
+
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_radios(self, radios: Vec<Radio>) -> Self {
+        Self { radios, ..self }
+    }
+
+    #[inline]
+    #[doc(hidden)]
+    pub fn radios(&self) -> &[Radio] {
+        &self.radios
+    }
+
+    /// The filters whose payloads are decoded.
+    #[doc(hidden)]
+    pub fn decoded_topics(&self) -> &[TopicFilter] {
+        &self.filters[..self.filters.len() - self.tiles.len()]
+    }
+
+    fn decodes(&self, topic: &str) -> bool {
+        self.decoded_topics().iter().any(|filter| filter.matches(topic))
     }
 
     /// One of the counts.
@@ -130,7 +175,7 @@ impl V2x {
 
     #[doc(hidden)]
     pub fn stores(&self, topic: &str, subject: Subject) -> bool {
-        self.reads(topic) && self.warnings.settings.names(topic, subject)
+        self.decodes(topic) && self.warnings.settings.names(topic, subject)
     }
 
     /// A session will not get a message. Returns whether it may be due a record for that.
@@ -161,16 +206,12 @@ impl V2x {
         author: &str,
         now: UnixMillis,
     ) -> Option<Box<Reading>> {
-        let decoded = verge_v2x::decode(payload, now.0);
-        if decoded.is_ok() { &self.decoded } else { &self.undecodable }
-            .fetch_add(1, Ordering::Relaxed);
-        let decoded =
-            decoded.inspect_err(|cause| tracing::debug!(topic, %cause, "no V2X message")).ok()?;
-        let (kind, draft) = (
-            decoded.summary.kind,
-            self.draft((topic, payload), author, &decoded, now).map(Box::new),
-        );
-        if kind == Kind::Denm && draft.is_none() {
+        let decodes = self.tiles.is_empty() || self.decodes(topic);
+        let decoded = decodes.then(|| self.decode(topic, payload, now)).flatten();
+        let kind = decoded.as_ref().map(|it| it.summary.kind);
+        let draft = decoded.as_ref().and_then(|it| self.draft((topic, payload), author, it, now));
+        let mut draft = draft.map(Box::new);
+        if kind == Some(Kind::Denm) && draft.is_none() {
             self.warnings.note(Event::OtherTopic);
             if self.warnings.count_of(Event::OtherTopic).is_power_of_two() {
                 tracing::warn!(
@@ -180,11 +221,24 @@ impl V2x {
             }
         }
         let concerned = draft.as_ref().and_then(|it| it.concerned);
-        let position =
-            decoded.summary.position.map(Point::from).or(concerned.map(|it| it.centre()));
+        let stated = decoded.and_then(|it| it.summary.position).map(Point::from);
+        let own = stated.or(concerned.map(|it| it.centre()));
+        let tile = self.tiles.iter().find(|(filter, _)| own.is_none() && filter.matches(topic));
+        let of_tile = tile.and_then(|(_, it)| it.centre(topic)).map(Point::from);
+        if let Some((site, at)) = draft.as_mut().filter(|_| kind != Some(Kind::Denm)).zip(of_tile) {
+            site.publish_at(at);
+        }
+        let (position, is_of_tile) = (own.or(of_tile), of_tile.is_some());
         let area = concerned.or(position.map(|at| Circle::around(at, 0)));
         (area.is_some() || draft.is_some())
-            .then(|| Box::new(Reading { area, position, kind, draft }))
+            .then(|| Box::new(Reading { area, position, kind, is_of_tile, draft }))
+    }
+
+    fn decode(&self, topic: &str, payload: &[u8], now: UnixMillis) -> Option<Decoded> {
+        let decoded = verge_v2x::decode(payload, now.0);
+        let is_known = decoded.is_ok() || Header::of_opaque(payload).is_some();
+        if is_known { &self.decoded } else { &self.undecodable }.fetch_add(1, Ordering::Relaxed);
+        decoded.inspect_err(|cause| tracing::debug!(topic, %cause, "no V2X message")).ok()
     }
 
     /// What a message says that was accepted earlier or elsewhere.
@@ -215,11 +269,11 @@ impl V2x {
 impl Reading {
     /// The position of the publisher, if the message is a CAM.
     pub fn own_position(&self) -> Option<Point> {
-        self.position.filter(|_| self.kind == Kind::Cam)
+        self.position.filter(|_| self.kind == Some(Kind::Cam) && !self.is_of_tile)
     }
 
     pub fn is_warning(&self) -> bool {
-        self.kind == Kind::Denm && self.draft.is_some()
+        self.kind == Some(Kind::Denm) && self.draft.is_some()
     }
 
     /// Finds the record of a warning, and so its area, once its signer is known.

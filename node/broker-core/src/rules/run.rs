@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use verge_broker_types::message::property;
 use verge_functions::{Call, Count, Function, StateChanges, Trigger};
-use verge_model::internal::RULE_PRINCIPAL;
+use verge_model::internal::{RADIO_PROPERTY, RULE_PRINCIPAL};
 use verge_model::{Now, client_id_of};
 use verge_mqtt_proto::OwnedPublishProperties;
 use verge_mqtt_proto::message::Message;
@@ -61,6 +62,8 @@ pub(crate) struct Run<'a> {
     is_disk_full: bool,
     /// The trace of the input, which its rows and republished messages keep.
     trace: Option<TraceParent>,
+    /// The radio that has received the input, with its payload. An unchanged copy says so too.
+    heard: Option<(Box<str>, Bytes)>,
     /// The [`RowSource`] of the last row. Those of a `FOREACH` share it.
     row_source: Option<Arc<str>>,
     /// The bridge that the input came over.
@@ -107,6 +110,7 @@ impl<'a> Run<'a> {
             chained_effects: 0,
             is_disk_full: shared.storage.is_refusing(),
             trace: None,
+            heard: None,
             row_source: None,
             source: None,
             publisher: None,
@@ -119,6 +123,10 @@ impl<'a> Run<'a> {
     pub(crate) fn message(&mut self, message: &Message, sender: Option<Sender<'_>>) {
         if self.chain.is_empty() && !self.active.functions.is_empty() {
             self.author.replace_range(.., &message.publisher);
+        }
+        if self.chain.is_empty() {
+            self.heard =
+                property(message, RADIO_PROPERTY).map(|it| (it.into(), message.payload.clone()));
         }
         let verdict = self.verdict_of(&message.payload);
         let input =
@@ -251,10 +259,14 @@ impl<'a> Run<'a> {
         let has_trace = user_properties.iter().any(|(name, _)| name == TRACEPARENT);
         let trace =
             self.trace.filter(|_| !has_trace).map(|it| (TRACEPARENT.into(), it.to_string().into()));
+        let has_radio = user_properties.iter().any(|(name, _)| name == RADIO_PROPERTY);
+        let heard = self.heard.as_ref().filter(|(_, input)| !has_radio && *input == payload);
+        let radio = heard.map(|(name, _)| (RADIO_PROPERTY.into(), name.clone()));
         let pairs = user_properties
             .into_iter()
             .map(|(name, value)| (name.into(), value.into()))
-            .chain(trace);
+            .chain(trace)
+            .chain(radio);
         let properties = OwnedPublishProperties { user_properties: pairs.collect(), ..others };
         let draft = Draft {
             id: None,

@@ -318,3 +318,14 @@ fn a_node_whose_clock_is_ahead_keeps_a_warning_for_its_validity() {
     node.wait(2);
     assert!(node.in_force().is_empty());
 }
+
+#[test]
+fn security_a_realm_that_fills_the_table_leaves_another_its_share() {
+    const NORTH: [&str; 5] =
+        ["a\0a\u{1f}n", "a\0b\u{1f}n", "a\0c\u{1f}n", "a\0d\u{1f}n", "a\0e\u{1f}n"];
+    let node = Node::new(1);
+    let raise = |sequence, author| node.publish(Denm { sequence, author, ..DENM }).is_ok();
+    assert_eq!((0..10).filter(|it| raise(*it, NORTH[usize::from(it / 2)])).count(), 8);
+    let south = [(1, "a\0a\u{1f}s"), (2, "a\0b\u{1f}s"), (3, "a\0c\u{1f}s")];
+    assert_eq!(south.map(|(it, by)| raise(it, by)), [true, true, false]);
+}

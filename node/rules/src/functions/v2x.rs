@@ -12,7 +12,11 @@ const COST_OF_BYTE: usize = 64;
 pub(super) const TABLE: &[Function] = &[
     f("etsi_decode", 1..=1, |a| codec::from_json(verge_v2x::to_json(&payload(a)?)?.as_bytes())),
     f("v2x", 1..=1, |a| {
-        verge_v2x::decode(&payload(a)?, a.now).map(|it| fields(&it)).map_err(|it| it.to_string())
+        let payload = payload(a)?;
+        verge_v2x::decode(&payload, a.now).map(|it| fields(&it)).or_else(|cause| {
+            let header = verge_v2x::Header::of_opaque(&payload).ok_or_else(|| cause.to_string())?;
+            Ok(Value::object([("type", header.name.into())]))
+        })
     }),
 ];
 

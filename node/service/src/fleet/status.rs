@@ -20,7 +20,7 @@ use super::{Fleet, FleetError, Host, certificates};
 use crate::admin::metrics::Families;
 
 /// The kinds of alarm that a node raises about itself.
-const KINDS: [&str; 15] = [
+const KINDS: [&str; 16] = [
     "backlog",
     "certificate",
     "config",
@@ -31,6 +31,7 @@ const KINDS: [&str; 15] = [
     "memory",
     "position",
     "queue",
+    "radio",
     "region",
     "settings",
     "storage",

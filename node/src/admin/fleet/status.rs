@@ -82,7 +82,7 @@ impl Admin {
         let alarm = |line: String| match line.split_once(": ") {
             Some((
                 kind @ ("storage" | "memory" | "queue" | "decommission" | "twin" | "position"
-                | "listeners"),
+                | "listeners" | "radio"),
                 message,
             )) => Alarm::new(kind, message),
             Some(_) | None => Alarm::new("warning", line),

@@ -380,6 +380,9 @@ impl Draft<'_> {
         args.extend(set("node.shards", "1"));
         args.extend(set("things.enabled", "true"));
         args.extend(set("v2x.topics", &format!("{}/#", super::detector::ROOT)));
+        if place.role == Role::Rsu && verge_v2x::READS_UPER {
+            args.extend(set("radios", &super::radio::setting(reach)));
+        }
         // A vehicle falls back to any unit, however far.
         args.extend(set("v2x.node_range_m", &verge_model::scope::RADIUS_M_MAX.to_string()));
         args.extend(set("uplink.select", &format!("{TOPIC_ROOT}/cam/#")));

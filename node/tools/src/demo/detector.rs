@@ -63,16 +63,21 @@ pub(super) fn station(track: usize) -> u32 {
 }
 
 /// The CAM of a row. It carries the trace's time, so the detector works at any speed of replay.
-pub(super) fn cam(track: usize, vehicle: &str, row: &Row) -> Option<Publication> {
+pub(super) fn encode_cam(station: u32, row: &Row) -> Option<Vec<u8>> {
     let summary = Summary {
         station_type: Some(PASSENGER_CAR),
         time: Some(row.at_ms.into()),
         position: Some(row.position),
         speed: Some(row.speed.into()),
         heading: Some(row.heading.into()),
-        ..Summary::new(Kind::Cam, Some(station(track)))
+        ..Summary::new(Kind::Cam, Some(station))
     };
-    let payload = verge_v2x::encode_cam(&summary).ok()?.into();
+    verge_v2x::encode_cam(&summary).ok()
+}
+
+/// That CAM as a vehicle publishes it.
+pub(super) fn cam(track: usize, vehicle: &str, row: &Row) -> Option<Publication> {
+    let payload = encode_cam(station(track), row)?.into();
     Some(Publication {
         topic: format!("{ROOT}/cam/{vehicle}"),
         payload,

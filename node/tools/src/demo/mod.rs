@@ -25,6 +25,7 @@
 //! | accounting | [`world`], [`book`], [`moves`], [`tally`], [`histogram`] |
 //! | SQL rule | `windows` |
 //! | CAMs, DENMs and a function | `detector`, `hazards` |
+//! | vehicles that only radios hear | `radio` |
 //! | the update | `rollout`, `updater` |
 //! | `--watch` | `watch` |
 //! | results | [`check`], [`report`], [`progress`] |
@@ -40,6 +41,7 @@ mod hazards;
 pub mod histogram;
 pub mod moves;
 pub mod progress;
+mod radio;
 pub mod report;
 mod rollout;
 pub mod scenario;
@@ -232,10 +234,12 @@ async fn play(
         complaints.extend(world.missing(NAMED_MAX));
     }
     complaints.extend(world.doubled(NAMED_MAX));
-    complaints.extend(update.complaint());
+    let radios = radio::Radios::of(&world);
+    complaints.extend(update.complaint().into_iter().chain(radios.complaint()));
     Ok(Outcome {
         report: report(&world, run.clone(), faults, nodes, cloud, complaints).judged(),
         update,
+        radios,
     })
 }
 
@@ -261,6 +265,9 @@ fn spawn_clients(world: &Arc<World>) -> JoinSet<()> {
     clients.spawn(intruder::run(Arc::clone(world)));
     for track in 0..world.vehicles() {
         clients.spawn(fleet::drive(Arc::clone(world), track));
+    }
+    for track in 0..radio::vehicles(world) {
+        clients.spawn(radio::drive(Arc::clone(world), track));
     }
     clients
 }

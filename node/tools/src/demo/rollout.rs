@@ -64,6 +64,7 @@ pub(super) struct Outcome {
     #[serde(flatten)]
     pub(super) report: Report,
     pub(super) update: Update,
+    pub(super) radios: super::radio::Radios,
 }
 
 impl Rollout {
@@ -177,7 +178,7 @@ impl fmt::Display for Update {
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.report.write_with(f, &format!("{}\n", self.update))
+        self.report.write_with(f, &format!("{}\n{}\n", self.radios, self.update))
     }
 }
 

@@ -93,6 +93,7 @@ pub struct World {
     credentials: Credentials,
     /// CAMs and the detector's warnings.
     pub(super) hazards: Mutex<Observations>,
+    pub(super) radios: super::radio::Tally,
     pub(super) rollout: std::sync::OnceLock<super::rollout::Rollout>,
     /// Counts that have no receiver's book.
     pub counts: Counts,
@@ -166,6 +167,7 @@ impl World {
             connect,
             credentials: Credentials::new(),
             hazards: Mutex::default(),
+            radios: <_>::default(),
             rollout: <_>::default(),
         }
     }

@@ -13,13 +13,15 @@ use c_its_parser::standards::denm_1_3_1::denm_pdu_descriptions as release1;
 use c_its_parser::standards::denm_2_2_1::denm_pdu_description::DENM;
 use verge_model::LatLon;
 
-use super::{Message, sites, version1};
+use super::{Message, j2735, sites, version1};
 use crate::site;
 use crate::summary::{self, Decoded, Kind, Summary, Warning, generation_time};
 
 pub(super) fn of(message: &Message, now: u64) -> Decoded {
     match message {
-        Message::Bsm(it) => it.decoded(now),
+        Message::Safety(it) => it.decoded(now),
+        Message::SaeMap(it) => sites::of_map(None, it, j2735::LONGITUDE_SHIFT),
+        Message::SaeSpat(it) => sites::of_spatem(None, it.intersections.0.iter().map(|it| &it.id)),
         Message::CamV1(it) => of_cam_v1(it, now).into(),
         Message::Cam(it) => of_cam(it, now).into(),
         Message::DenmV1(it) => {
@@ -47,12 +49,12 @@ pub(super) fn of(message: &Message, now: u64) -> Decoded {
         Message::CpmV1(it) => of_cpm_v1(it, now).into(),
         Message::CpmV2(it) => of_cpm_v2(it).into(),
         Message::SpatemV1(it) => {
-            sites::of_spatem(&it.header, it.spat.intersections.iter().map(|it| &it.id))
+            sites::of_spatem(Some(&it.header), it.spat.intersections.iter().map(|it| &it.id))
         }
         Message::Spatem(it) => {
-            sites::of_spatem(&it.header, it.spat.intersections.0.iter().map(|it| &it.id))
+            sites::of_spatem(Some(&it.header), it.spat.intersections.0.iter().map(|it| &it.id))
         }
-        Message::Mapem(it) => sites::of_mapem(it),
+        Message::Mapem(it) => sites::of_map(Some(&it.header), &it.map, 0),
         Message::IvimV1(it) => sites::of_ivim_v1(it),
         Message::Ivim(it) => sites::of_ivim(it),
     }

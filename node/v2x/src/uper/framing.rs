@@ -1,8 +1,8 @@
 //! The headers before a message: Radiotap, IEEE 802.11, Ethernet, GeoNetworking and IEEE 1609.2.
 
-use super::malformed;
+use super::{j2735, malformed};
 use crate::error::Result;
-use crate::summary::{BSM_ID, unix_time};
+use crate::summary::unix_time;
 
 const ETHER_TYPE: [u8; 2] = [0x89, 0x47];
 const LLC_SNAP: [u8; 8] = [0xaa, 0xaa, 3, 0, 0, 0, ETHER_TYPE[0], ETHER_TYPE[1]];
@@ -36,6 +36,7 @@ impl<'a> Frame<'a> {
         if let Some(Ok(frame)) = after_ethernet(payload).map(of_packet) {
             return Ok(frame);
         }
+        let bare = Self { message: payload, ..Self::default() };
         let packet = match *payload {
             [3, 0x80..=0x84, ..] => return Self::of_secured(payload),
             // Version 0 of GeoNetworking has a reserved byte where a message has its id.
@@ -44,9 +45,8 @@ impl<'a> Frame<'a> {
                 payload.get(u16::from_le_bytes([low, high]).into()..).and_then(after_wlan)
             }
             [0x08 | 0x88, ..] => after_wlan(payload),
-            [0, BSM_ID, ..] | [1..=7, ..] => {
-                return Ok(Self { message: payload, ..Self::default() });
-            }
+            [0, id, ..] if j2735::name_of(id).is_some() => return Ok(bare),
+            [1..=7, ..] => return Ok(bare),
             _ => None,
         };
         of_packet(packet.ok_or_else(|| malformed("it begins with no known header"))?)

@@ -1,11 +1,12 @@
 //! The fields of the MAPEM, SPATEM and IVIM.
 
 use c_its_parser::standards::cdd_2_2_1::etsi_its_cdd::{DeltaReferencePosition, ItsPduHeader};
-use c_its_parser::standards::dsrc_2_2_1::etsi_its_dsrc::{IntersectionReferenceID, Position3D};
+use c_its_parser::standards::dsrc_2_2_1::etsi_its_dsrc::{
+    IntersectionReferenceID, MapData, Position3D,
+};
 use c_its_parser::standards::ivim_2_2_1::ivi::{
     GeographicLocationContainer, IviContainer, PolygonalLine, Zone,
 };
-use c_its_parser::standards::mapem_2_2_1::mapem_pdu_descriptions::MAPEM;
 use verge_model::LatLon;
 
 use super::fields::position_of;
@@ -15,16 +16,21 @@ use crate::site::{self, ROAD_SEGMENT, Site, intersection_id};
 use crate::summary::{self, Decoded, Kind, Summary};
 
 pub(super) fn of_spatem<'a>(
-    header: &ItsPduHeader,
+    header: Option<&ItsPduHeader>,
     ids: impl Iterator<Item = &'a IntersectionReferenceID>,
 ) -> Decoded {
     let site = Site::of_intersections(ids.map(|it| (id_of(it), None)), None);
-    Decoded { site, ..Summary::new(Kind::Spatem, Some(header.station_id.0)).into() }
+    Decoded { site, ..Summary::new(Kind::Spatem, header.map(|it| it.station_id.0)).into() }
 }
 
 /// Its position is that of its first intersection or road segment.
-pub(super) fn of_mapem(MAPEM { header, map }: &MAPEM) -> Decoded {
-    let at = |it: &Position3D| summary::position(it.lat.0, it.long.0);
+pub(super) fn of_map(
+    header: Option<&ItsPduHeader>,
+    map: &MapData,
+    longitude_shift: i32,
+) -> Decoded {
+    let at =
+        |it: &Position3D| summary::position(it.lat.0, it.long.0.saturating_add(longitude_shift));
     let intersections = map.intersections.iter().flat_map(|all| &all.0);
     let segments = map.road_segments.iter().flat_map(|all| &all.0).map(|it| {
         let id = intersection_id(it.id.region.as_ref().map(|it| it.0), it.id.id.0);
@@ -32,7 +38,8 @@ pub(super) fn of_mapem(MAPEM { header, map }: &MAPEM) -> Decoded {
     });
     let all = intersections.map(|it| (id_of(&it.id), at(&it.ref_point))).chain(segments);
     let position = all.clone().next().and_then(|(_, at)| at);
-    let summary = Summary { position, ..Summary::new(Kind::Mapem, Some(header.station_id.0)) };
+    let summary =
+        Summary { position, ..Summary::new(Kind::Mapem, header.map(|it| it.station_id.0)) };
     Decoded {
         site: Site::of_intersections(all, map.layer_id.as_ref().map(|it| it.0)),
         ..summary.into()

@@ -149,6 +149,11 @@ impl Conn {
         &*self.listener.name == API_LISTENER
     }
 
+    /// Whether it is one of the node's `[[radios]]`.
+    pub(in crate::shard) fn is_radio(&self) -> bool {
+        &*self.listener.name == verge_model::internal::RADIO_LISTENER
+    }
+
     pub(in crate::shard) fn wants_bytes(&self) -> bool {
         self.phase != Phase::Waiting && !self.is_paused()
     }

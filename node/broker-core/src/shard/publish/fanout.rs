@@ -129,7 +129,10 @@ impl Shard {
     }
 
     /// Takes on debts that another shard planned.
-    pub(in crate::shard) fn take_mailed(&mut self, deliveries: Vec<Delivery>, now: Now) {
+    pub(in crate::shard) fn take_mailed(&mut self, mut deliveries: Vec<Delivery>, now: Now) {
+        if !self.shared.extensions.v2x.radios().is_empty() {
+            super::radios::drop_late(self, &mut deliveries, now);
+        }
         let mut left = self.part_of(deliveries.len());
         let mut last = std::ptr::null();
         for delivery in deliveries {

@@ -39,7 +39,9 @@ impl Shard {
         }
         if says {
             reading.publish_at(self.positions.of(id)?);
-        } else if let Some(at) = reading.own_position() {
+        } else if let Some(at) = reading.own_position()
+            && self.conns.get(&id).is_some_and(|it| !it.is_radio())
+        {
             self.positions.set(id, at);
             self.moved(id, now);
         }
@@ -64,15 +66,22 @@ impl Shard {
         };
         let privilege = match () {
             () if self.is_of_operator(id) => Privilege::Api,
-            () if has_any(&settings.roles) => Privilege::Role,
+            // Anybody with a transmitter can speak through a radio.
+            () if has_any(&settings.roles) && !conn.is_some_and(|it| it.is_radio()) => {
+                Privilege::Role
+            }
             () => Privilege::None,
         };
-        let is_gateway = conn.is_some_and(|it| it.is_of_api()) || has_any(&settings.gateway_roles);
+        let radio = conn.and_then(|it| super::radios::of(it, &self.shared));
+        let is_gateway = radio.is_some()
+            || conn.is_some_and(|it| it.is_of_api())
+            || has_any(&settings.gateway_roles);
         Publisher {
             author: Arc::clone(author),
             signer: verdict.and_then(Result::ok),
             privilege,
             is_gateway,
+            needs_signature: radio.is_some_and(|it| !it.trusts_warnings),
         }
     }
 

@@ -40,6 +40,7 @@ pub(super) mod fast_qos0;
 pub(super) mod late_routes;
 mod locate;
 pub(super) mod publisher_id;
+mod radios;
 mod receipts;
 mod refusal;
 mod rules;

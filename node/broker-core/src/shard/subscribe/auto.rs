@@ -13,8 +13,8 @@ impl Shard {
     /// earlier connection or its own SUBSCRIBE, stays as it is.
     #[cold]
     pub(in crate::shard) fn auto_subscribe(&mut self, id: ConnId, no: SessionNo, now: Now) {
-        // An API call would take a share group's messages and discard them.
-        if self.conns.get(&id).is_some_and(|it| it.is_of_api()) {
+        // An API call or a radio would take a share group's messages and discard them.
+        if self.conns.get(&id).is_some_and(|it| it.is_of_api() || it.is_radio()) {
             return;
         }
         let Some(facts) = self.facts(id) else { return };

@@ -123,8 +123,10 @@ impl Application {
     async fn subscribe(&mut self, connection: &mut Connection<'_>) -> Result<(), NetError> {
         let filter = format!("$local/{TOPIC_ROOT}/cam/#");
         let summaries = format!("$local/{}", windows::TOPIC);
-        let granted =
-            connection.subscribe(&[&*filter, &summaries].map(|it| (it, QoS::AtLeastOnce))).await?;
+        let heard = format!("$local/{}", crate::demo::radio::filter());
+        let granted = connection
+            .subscribe(&[&*filter, &summaries, &heard].map(|it| (it, QoS::AtLeastOnce)))
+            .await?;
         if let Some(reason) = granted.into_iter().find(|reason| reason.is_error()) {
             return Err(NetError::Refused(reason));
         }
@@ -136,6 +138,9 @@ impl Application {
     fn take(&self, message: &Incoming) {
         if message.topic == windows::TOPIC {
             return self.check_window(&message.payload);
+        }
+        if self.world.radios.note(&message.topic) {
+            return;
         }
         let Some(cam) = message::decode::<Cam>(&message.payload) else { return };
         let (world, site) = (&self.world, self.site);

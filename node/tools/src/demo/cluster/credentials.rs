@@ -6,6 +6,7 @@ use std::path::Path;
 use verge_client::net::ConnectOptions;
 use verge_client::tls::TlsOptions;
 use verge_mesh::pki;
+use verge_model::internal::RADIO_LISTENER;
 use verge_model::wire::API_LISTENER;
 
 use crate::demo::detector::ROOT as ETSI;
@@ -52,6 +53,7 @@ pub(crate) fn issue(
 /// The ACL file of every node. What it does not allow is denied.
 pub(crate) fn permissions(sites: &[Site]) -> String {
     let applications: Vec<String> = sites.iter().map(|it| application(it.id.as_str())).collect();
+    let heard = crate::demo::radio::filter();
     let (own_commands, all_commands) = (command_topic("${username}"), command_topic("+"));
     format!(
         r#"[roles]
@@ -83,7 +85,13 @@ topics = ["$files/{FILE}"]
 role = "application"
 permission = "allow"
 action = "all"
-topics = ["{TOPIC_ROOT}/#", "{WINDOWS}"]
+topics = ["{TOPIC_ROOT}/#", "{WINDOWS}", "{heard}"]
+
+[[rules]]
+listener = "{RADIO_LISTENER}"
+permission = "allow"
+action = "publish"
+topics = ["{heard}"]
 
 [[rules]]
 role = "operator"
