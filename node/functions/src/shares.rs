@@ -13,7 +13,7 @@ const REALM_BYTES_MAX: usize = 512 << 10;
 const PRINCIPAL_BYTES_MAX: usize = 256 << 10;
 
 /// A client that has more than this in all gets nothing of the reserve, unless it is one entry.
-const CLIENT_BYTES_MAX: usize = 4 << 10;
+const SENDER_BYTES_MAX: usize = 4 << 10;
 
 /// What an entry counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl Shares {
         let used = |level: u64| self.used.get(&level).copied().unwrap_or(0);
         let is_reserve = self.common + bytes > COMMON_BYTES_MAX;
         let fits = !is_reserve
-            || (used(by.client) == 0 || used(by.client) + bytes <= CLIENT_BYTES_MAX)
+            || (used(by.client) == 0 || used(by.client) + bytes <= SENDER_BYTES_MAX)
                 && used(by.principal) + bytes <= PRINCIPAL_BYTES_MAX
                 && used(by.realm) + bytes <= REALM_BYTES_MAX
                 && self.reserve + bytes <= RESERVE_BYTES_MAX;

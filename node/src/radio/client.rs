@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use verge_config::internal::Configuration;
 use verge_model::internal::RADIO_PROPERTY;
 use verge_model::wire::POSITION;
-use verge_model::{ClientKey, LatLon, Now};
+use verge_model::{ClientKey, LatLon, Millis, Now};
 use verge_mqtt_proto::{
     Connect, ConnectProperties, DecodeLimits, Packet, PacketId, ProtocolVersion, Publish,
     PublishProperties, QoS, ReasonCode, RetainHandling, Subscribe, SubscribeFilters,
@@ -30,7 +30,10 @@ const RECONNECT_AFTER: Duration = Duration::from_secs(1);
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
 
 /// Most datagrams that are read before the connection has its turn.
-const BATCH_MAX: usize = 128;
+const READS_MAX: usize = 128;
+
+/// Datagrams that come closer together are gathered for this long, so that they wake the shard once.
+const GATHER: Duration = Duration::from_millis(1);
 
 /// After so many datagrams in a row are dropped for their sender or framing, the alarm says so.
 const UNUSABLE_MAX: u32 = 20;
@@ -63,6 +66,9 @@ pub(super) struct Client {
     packet_bytes_max: usize,
     ping_period: Option<Duration>,
     unusable: u32,
+    read_at: Millis,
+    /// Set while datagrams are gathered.
+    next_read: Option<Instant>,
 }
 
 impl Client {
@@ -90,6 +96,8 @@ impl Client {
             packet_bytes_max: usize::MAX,
             ping_period: None,
             unusable: 0,
+            read_at: Millis(0),
+            next_read: None,
         })
     }
 
@@ -106,7 +114,7 @@ impl Client {
             loop {
                 tokio::select! {
                     () = &mut pause => break,
-                    () = readable(self.socket.as_ref()) => self.receive(listener.now()),
+                    () = readable(self.socket.as_ref(), self.next_read) => self.receive(listener.now()),
                 }
             }
             // Not at once, because a node that stops closes it too.
@@ -137,7 +145,7 @@ impl Client {
                 written = writer.write_buf(&mut self.output), if !self.output.is_empty() => {
                     written.is_err().then(|| self.output.clear());
                 }
-                () = readable(self.socket.as_ref()), if self.is_connected => self.receive(listener.now()),
+                () = readable(self.socket.as_ref(), self.next_read), if self.is_connected => self.receive(listener.now()),
                 () = async { sleep_until(ping_at).await }, if self.ping_period.is_some() => {
                     pinged = Instant::now();
                     queue(&Packet::Pingreq, &mut self.output);
@@ -248,10 +256,13 @@ impl Client {
     /// Reads the datagrams that wait.
     fn receive(&mut self, now: Now) {
         let mut buffer = [0; DATAGRAM_BYTES_MAX + 1];
-        for _ in 0..BATCH_MAX {
+        let is_busy = now.mono.since(std::mem::replace(&mut self.read_at, now.mono)) < GATHER;
+        self.next_read = None;
+        for count in 0..READS_MAX {
             let Some(Ok((length, from))) =
                 self.socket.as_ref().map(|it| it.try_recv_from(&mut buffer))
             else {
+                self.next_read = (count > 1 || is_busy).then(|| Instant::now() + GATHER);
                 return;
             };
             let result = self.publish(from, &buffer[..length], now).err();
@@ -307,8 +318,11 @@ impl Client {
 }
 
 /// Never ends for a radio that only sends. It yields now and then, so that a flood starves no other radio.
-async fn readable(socket: Option<&UdpSocket>) {
+async fn readable(socket: Option<&UdpSocket>, not_before: Option<Instant>) {
     let Some(socket) = socket else { return std::future::pending().await };
+    if let Some(at) = not_before {
+        sleep_until(at).await;
+    }
     tokio::task::consume_budget().await;
     drop(socket.readable().await);
 }
