@@ -12,8 +12,16 @@ import pygeohash
 from harness import DEADLINE_SECONDS, free_port
 from messages import Cam, Denm, road
 from nodes import MeshTest, Node
+from sites import ivim, mapem
 
 CONFIG = """
+[authz]
+acl_file = "acl.toml"
+deny_action = "disconnect"
+
+[session]
+publish_rate_max = 200
+
 [[topics]]
 filter = "g/#"
 tile = "geohash:2-9"
@@ -51,6 +59,17 @@ topic = "sure/v2x/${{type}}/${{geohash:7}}"
 trust_warnings = true
 rate_max = 20
 """
+ACL = """
+[[rules]]
+permission = "deny"
+action = "publish"
+topic = "road/v2x/cam/13"
+
+[[rules]]
+permission = "allow"
+action = "all"
+topic = "#"
+"""
 BTP = bytes.fromhex("07d10000")
 
 
@@ -58,6 +77,7 @@ class Radios(MeshTest):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
+        (cls.site.dir / "acl.toml").write_text(ACL)
         cls.near = cls.unit("near", road(0))
         cls.far = cls.unit("far", road(30_000), cls.near)
         cls.wait_for_links([cls.near, cls.far])
@@ -172,6 +192,40 @@ class Radios(MeshTest):
         (warning,) = self.near.warnings("sure")
         self.assertEqual(warning["client_id"], "radio:verifying")
         self.near.ctl("warnings", "withdraw", warning["id"])
+
+    def test_security_an_unsigned_site_never_replaces_that_of_a_client(self):
+        centre, listener = self.connect(self.near), self.listener("road/v2x/+/#")
+        place = road(-900)
+
+        def hear(*messages):
+            for message in messages:
+                self.hear(message)
+            listener.take(len(messages))
+
+        def assert_stored(*payloads):
+            at = [("verge-position", str(place))]
+            car = self.connect(self.near, user_properties=at)
+            car.subscribe("$near/50/road/v2x/+/#")
+            self.assertEqual(tuple(it.payload for it in car.take(2)), payloads)
+
+        sign, intersection = ivim(place, [9]), mapem(31, place)
+        forged = ivim(place, [8], ahead_ms=30_000), mapem(31, place, revision=2)
+        hear(*forged)
+        assert_stored(*forged)
+        hear(intersection)
+        centre.publish("road/v2x/ivim/centre", sign)
+        centre.publish("road/v2x/mapem/centre", intersection)
+        listener.take(2)
+        hear(*forged, ivim(ahead_ms=1_000))
+        assert_stored(sign, intersection)
+
+    def test_security_a_denied_datagram_and_the_rate_of_clients_stop_no_radio(self):
+        listener, cam = self.listener("road/v2x/cam/#"), Cam(road(0)).uper()
+        self.hear(Cam(road(0), station=13).uper())
+        for _ in range(3):
+            for _ in range(100):
+                self.hear(cam)
+            self.assertEqual({it.payload for it in listener.take(100)}, {cam})
 
     def test_an_immediate_forward_goes_to_the_radio_near_its_tile(self):
         centre, listener = self.connect(self.far), self.listener("road/v2x/cam/#")

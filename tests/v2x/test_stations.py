@@ -2,6 +2,7 @@
 
 import time
 from dataclasses import replace
+from itertools import permutations
 from pathlib import Path
 
 from messages import Cam, Denm, coordinates, road
@@ -9,8 +10,8 @@ from nodes import MeshTest, Node
 from pki import CAM, DENM, IVIM, MAPEM, Holder, issues
 from sites import ivim, mapem, spatem
 
-NOT_AUTHORIZED, SPATEM = 0x87, 137
-USERS = "trailer", "other", "gateway"
+NOT_AUTHORIZED, QUOTA_EXCEEDED, SPATEM = 0x87, 0x97, 137
+USERS = "trailer", "other", "gateway", "negator", "first", "second", "third"
 CONFIG = """
 [signatures]
 require = ["+/v2x/+/signed/#"]
@@ -19,6 +20,7 @@ authorities = ["authority.oer"]
 
 [warnings]
 gateway_roles = ["relays"]
+per_principal_max = 20
 
 [auth]
 users_file = "users"
@@ -156,6 +158,62 @@ class Stations(MeshTest):
         self.assertEqual(
             self.near.metric('verge_v2x_warnings_total{result="cancelled"}'), ended
         )
+
+    def test_security_a_repetition_by_another_user_leaves_it_with_the_first(self):
+        names = "first", "second", "third", "gateway"
+        users = {it: self.connect(self.near, it) for it in names}
+        for owner, other in permutations(names, 2):
+            if owner == "gateway":
+                continue
+            station, denm = self.station(), Denm(road(0))
+            users[owner].publish(self.denms, station.sign(denm, DENM, age_ms=5_000))
+            for version in denm, denm.next():
+                users[other].publish(self.denms, station.sign(version, DENM))
+            end = denm.next().next(termination="cancellation")
+            answers = [
+                users[it].publish(self.denms, self.station().sign(end, DENM)) < 0x80
+                for it in (other, owner)
+            ]
+            self.assertEqual(answers, [False, True], (owner, other))
+
+    def test_security_a_station_that_goes_on_signing_undoes_its_relays_end(self):
+        station, denm = self.station(), Denm(road(0))
+        thief = self.connect(self.near, "first")
+        thief.publish(self.denms, station.sign(denm, DENM, age_ms=2_000))
+        end = denm.next(termination="cancellation")
+        thief.publish(self.denms, self.station().sign(end, DENM, age_ms=1_000))
+        gateway = self.connect(self.near, "gateway")
+        gateway.publish(self.denms, station.sign(denm, DENM, age_ms=1_500))
+        self.until_warnings(self.near, 0)
+        gateway.publish(self.denms, again := station.sign(denm, DENM))
+        self.assertEqual(self.arriving(self.next, "denm"), [again])
+        end = self.station().sign(end.next(), DENM)
+        self.assertEqual(thief.publish(self.denms, end), NOT_AUTHORIZED)
+
+    def test_security_negations_under_many_certificates_share_a_quota(self):
+        sender = self.connect(self.near, "negator")
+        answers = [
+            sender.publish(
+                self.denms,
+                self.station().sign(Denm(road(0), termination="negation"), DENM),
+            )
+            for _ in range(41)
+        ]
+        self.assertEqual([it == QUOTA_EXCEEDED for it in answers], [False] * 40 + [True])
+
+    def test_security_namesakes_close_by_keep_to_their_own_warnings(self):
+        own, station, squatter = Denm(road(0)), self.station(), self.station()
+        sender, other = self.connect(self.near, "trailer"), self.connect(self.near)
+        taken = replace(own, place=road(1_700), relevance=10_000)
+        other.publish(self.denms, squatter.sign(taken, DENM))
+        self.assertLess(sender.publish(self.denms, station.sign(own, DENM)), 0x80)
+        self.until_warnings(self.next, 2)
+        moved = station.sign(own.next(place=taken.place), DENM)
+        self.assertEqual(sender.publish(self.denms, moved), NOT_AUTHORIZED)
+        end = own.next(termination="cancellation", place=road(1_200))
+        self.assertLess(sender.publish(self.denms, station.sign(end, DENM)), 0x80)
+        self.until_warnings(self.next, 1)
+        self.assertEqual(self.next.warnings(self.prefix)[0]["username"], "other")
 
     def test_security_an_action_id_that_is_taken_elsewhere_stays_usable(self):
         for sequence, squatted_at in enumerate([self.near, self.far]):

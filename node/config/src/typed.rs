@@ -82,7 +82,12 @@ pub(crate) fn complaint(
         }
         Kind::Map => r#"expected a table of texts, such as { name = "value" }"#.to_owned(),
         Kind::Actions if error.to_string().contains(" field `") => parsed(true, ""),
-        Kind::Sends => format!("{error}; each [[radios.send]] has at least filter and to"),
+        Kind::Sends if !error.to_string().starts_with("invalid ") => {
+            parsed(true, "").replace("unknown variant", "unknown value")
+        }
+        Kind::Sends => {
+            r#"expected tables such as [{ filter = "a/#", to = "192.0.2.1:1516" }], with texts, whole numbers and flags as their keys need"#.to_owned()
+        }
         Kind::Actions => {
             r#"expected actions of type republish, log, sink, webhook or bridge, such as [{ type = "sink", name = "out" }]"#.to_owned()
         }

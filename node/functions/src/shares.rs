@@ -24,12 +24,6 @@ pub(crate) struct Charge {
     is_reserve: bool,
 }
 
-impl Charge {
-    pub(crate) fn restored(bytes: usize) -> Self {
-        Self { owner: None, bytes, is_reserve: false }
-    }
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct Shares {
     common: usize,
@@ -41,6 +35,11 @@ pub(crate) struct Shares {
 impl Shares {
     pub(crate) fn bytes(&self) -> usize {
         self.common + self.reserve
+    }
+
+    /// The charge of an entry that was stored before a restart.
+    pub(crate) fn restored(&self, bytes: usize) -> Charge {
+        Charge { owner: None, bytes, is_reserve: self.common + bytes > COMMON_BYTES_MAX }
     }
 
     /// The charge of an entry that takes the place of `old`, if there is room for it.
@@ -114,5 +113,16 @@ mod tests {
         assert_eq!(stored, [1_024, 4, 252, 256, 4]);
         all.into_iter().for_each(|it| shares.remove(it));
         assert_eq!((shares.bytes(), shares.used.len()), (0, 0));
+    }
+
+    #[test]
+    fn restarts_make_no_room() {
+        let mut entries = 0;
+        for _ in 0..5 {
+            let mut shares = Shares::default();
+            (0..entries).for_each(|_| shares.add(shares.restored(1_024)));
+            entries += (0..2_000).filter_map(|it| store(&mut shares, &format!("a\0{it}"))).count();
+        }
+        assert_eq!(entries * 1_024, COMMON_BYTES_MAX + RESERVE_BYTES_MAX);
     }
 }

@@ -78,7 +78,7 @@ impl State {
 
     pub(crate) fn restore(&mut self, key: &Bytes, row: &[u8]) {
         let entry = entry_of(row).map(|(value, expires_at)| {
-            let charge = Charge::restored(size(key, &value));
+            let charge = self.shares.restored(size(key, &value));
             Entry { value, expires_at, is_durable: true, charge }
         });
         self.replace(key, entry);

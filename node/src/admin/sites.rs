@@ -44,7 +44,7 @@ struct Site {
 }
 
 pub(super) fn routes() -> Api {
-    Api::new().routes(routes!(list))
+    Api::new().routes(routes!(sites))
 }
 
 /// Intersections and road signs in force
@@ -52,7 +52,7 @@ pub(super) fn routes() -> Api {
 /// A regional node has all MAPEMs and IVIMs.
 #[utoipa::path(get, path = "/api/v1/sites", tag = "warnings", params(PageQuery, NodeQuery),
     responses((status = OK, body = Page<Site>)))]
-async fn list(State(admin): Shared, Query(page): Query<PageQuery>) -> Json<Page<Site>> {
+async fn sites(State(admin): Shared, Query(page): Query<PageQuery>) -> Json<Page<Site>> {
     let all = admin.shared.extensions.v2x.warnings.sites(wall());
     Json(Page::of(all, page).map(|it| Site::of(it, &admin)))
 }

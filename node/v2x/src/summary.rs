@@ -17,6 +17,7 @@ const VALIDITY_DEFAULT: u32 = 600;
 pub(crate) const VALIDITY_MAX: u32 = 86_400;
 
 /// The message ids of a BSM and a PSM in SAE J2735.
+#[cfg(feature = "etsi")]
 pub(crate) const BSM_ID: u8 = 20;
 pub(crate) const PSM_ID: u8 = 32;
 

@@ -13,14 +13,14 @@ use verge_storage::Batch;
 use verge_v2x::{Decoded, Kind, Signer, Termination};
 
 use super::claims::{Claim, Claims};
-use super::namesakes::Candidate;
+use super::namesakes::{Candidate, Placement};
 use super::quota::Limits;
 use super::record::{
     Account, Authority, Id, Key, Namespace, Rank, Record, Subject, TOPICS_MAX, Version, cover,
 };
 use super::renewal::Fresher;
 use super::table::{DAY, Table};
-use super::{Change, Event, Standing, Warnings, renewal, sites};
+use super::{Change, Event, Standing, Warnings, renewal, sites, succession};
 use crate::Host;
 
 /// An end is active for at least this long, so that it counts against its publisher's quota.
@@ -57,7 +57,7 @@ pub struct Publisher {
     pub privilege: Privilege,
     /// Whether it relays what other stations have signed.
     pub is_gateway: bool,
-    /// Whether only its signed DENMs change warnings.
+    /// Whether anybody can have sent its unsigned messages.
     pub needs_signature: bool,
 }
 
@@ -79,12 +79,14 @@ impl Publisher {
     }
 
     /// The certificates of one account are taken for those of one station. So a gateway has an account
-    /// for each, and so has a negation, which is another station's by definition.
+    /// for each, and negations, which are another station's by definition, have one of their own.
     fn account(&self, draft: &Draft) -> Account {
         let own = Account::of(&self.author);
-        match self.signer.filter(|_| self.is_gateway || draft.is_negation) {
-            Some(signer) => own.on_behalf_of(signer),
-            None => own,
+        match self.signer {
+            Some(signer) if self.is_gateway => own.on_behalf_of(signer),
+            Some(_) if draft.is_negation => own.negating(),
+            None if self.needs_signature => own.overheard(),
+            Some(_) | None => own,
         }
     }
 
@@ -192,10 +194,11 @@ impl Draft {
 
     /// Attaches a warning to the [namesake](crate::namesakes) that it is a version of, if any.
     fn place(&mut self, table: &Table, authority: Authority, account: Account, now: UnixMillis) {
-        let candidate = Candidate { authority, account, area: self.area, is_end: self.rank.is_end };
-        if let Some(key) = candidate.other_key(table, &self.key, now) {
-            self.attach(key, table, now);
-        }
+        let (area, is_end) = (self.area, self.rank.is_end);
+        let candidate = Candidate { authority, account, area, is_end, is_replicated: false };
+        let Some(Placement { key, area }) = candidate.place(table, &self.key, now) else { return };
+        self.area = area;
+        self.attach(key, table, now);
     }
 
     /// When a DENM is no longer worth delivering. One that ends a warning always is.
@@ -325,11 +328,13 @@ impl Warnings {
             (before.as_deref(), draft.version(message, &publisher.author, reach, now));
         version.authority =
             publisher.authority(draft, known, now).inspect_err(|_| self.note(Event::NotOwner))?;
-        if is_warning && publisher.needs_signature && publisher.signer.is_none() {
+        version.account = publisher.account(draft);
+        if version.account.is_overheard()
+            && (is_warning || !sites::takes_overheard(&version, known, host, now))
+        {
             self.note(Event::Unsigned);
             return Ok(None);
         }
-        version.account = publisher.account(draft);
         let mut areas = draft.area.into_iter().chain(known.and_then(|it| it.current.area));
         if is_warning && !areas.all(|area| host.may_warn(area)) {
             return Err(Refusal::OutsideArea);
@@ -340,6 +345,7 @@ impl Warnings {
         }
         let repeats = self.rank(&mut version, draft, known, signed_at, now);
         let claims = Claims::of(claim(&version, known, now));
+        let holder = known.and_then(|it| succession::holder(it, &mut version, signed_at, now));
         if message.topic.as_str().len() > TOPIC_BYTES_MAX {
             return if is_warning { Err(Refusal::LongTopic) } else { Ok(None) };
         }
@@ -371,6 +377,7 @@ impl Warnings {
         };
         let is_merged = known.zip(repeated).is_none_or(is_copy);
         let (rank, valid_until) = (version.rank, version.valid_until);
+        version.account = holder.unwrap_or(version.account);
         let mut delta = Record::new(draft.key.clone(), version);
         delta.claims = claims;
         delta.covered = draft.concerned.or(delta.covered);

@@ -9,7 +9,7 @@
 //! | `record`, `claims` | the CRDT |
 //! | `table`, `index`, `quota` | records by place, expiry, change and principal, and their rows |
 //! | `settings`, `accept`, `sites` | which publications change a record |
-//! | `renewal`, `namesakes` | repeated signatures, and one action id in several places |
+//! | `renewal`, `succession`, `namesakes` | repeated signatures, changed certificates, and one action id in several places |
 //! | `repair` | the exchange between two nodes |
 //! | `replay`, `holders` | what a session is due, and what it has had |
 //! | `restore`, `legacy` | stored rows, and the retained messages of commit `8e8271c` |
@@ -37,6 +37,7 @@ pub mod replay;
 pub mod restore;
 mod settings;
 pub mod sites;
+mod succession;
 mod table;
 pub mod v2x;
 mod view;
@@ -223,11 +224,10 @@ impl Warnings {
     /// Merges the record of another node. `None` if there is no room.
     #[doc(hidden)]
     pub fn learn(&self, mut record: Record, now: UnixMillis, batch: &mut Batch) -> Option<Change> {
-        let Version { rank, valid_until, authority, accepted, account, area, .. } = record.current;
+        let Version { rank, valid_until, authority, accepted, account, .. } = record.current;
         let mut table = self.table.write();
-        let candidate = Candidate { authority, account, area, is_end: rank.is_end };
-        if let Some(key) = candidate.other_key(&table, &record.key, now) {
-            record.key = key;
+        if let Some(placement) = Candidate::of(&record).place(&table, &record.key, now) {
+            record.key = placement.key;
         }
         let id = record.key.id();
         let (before, rows) = (table.record(id), batch.len());

@@ -11,7 +11,13 @@ use super::record::{Account, Record, Subject, Version, hash};
 /// A message counts once for each started unit of its size.
 const UNIT_BYTES: usize = 2_048;
 
+/// The hashes of [overheard](Account::overheard) accounts are below this, and others nearly never.
+const OVERHEARD_HASHES: u64 = 1 << 32;
+
 impl Account {
+    /// Stands for an account that has only relayed a station's warning. It wins every merge.
+    pub(super) const RELAY: Self = Self { hash: 0, is_anonymous: false };
+
     /// That of a principal. An anonymous client, a bridge or a function has one of its own.
     pub(super) fn of(author: &str) -> Self {
         let (client_id, Principal { name, realm, .. }) = Principal::of_author(author);
@@ -22,6 +28,20 @@ impl Account {
     /// That of what its holder relays for a signer.
     pub(super) fn on_behalf_of(self, signer: Signer) -> Self {
         Self { hash: hash(&(self.hash, signer)), ..self }
+    }
+
+    /// That of its holder's negations.
+    pub(super) fn negating(self) -> Self {
+        Self { hash: hash(&self), ..self }
+    }
+
+    /// That of what a radio has received from anybody with a transmitter.
+    pub(super) fn overheard(self) -> Self {
+        Self { hash: self.hash % OVERHEARD_HASHES, is_anonymous: true }
+    }
+
+    pub(super) fn is_overheard(self) -> bool {
+        self == self.overheard()
     }
 }
 

@@ -147,7 +147,7 @@ impl Version {
     }
 
     /// Whether a station with this version's authority can have changed to a certificate of `account`.
-    fn precedes(&self, authority: Authority, account: Account) -> bool {
+    pub(crate) fn precedes(&self, authority: Authority, account: Account) -> bool {
         matches!((self.authority, authority), (Authority::Signer(_), Authority::Signer(_)))
             && self.account == account
             && !account.is_anonymous

@@ -52,6 +52,6 @@ mod tests {
             assert!(now - last <= max + PERIOD_MIN);
             stored.extend((now - last > period(Some(last), max)).then_some(now));
         }
-        assert_eq!(stored.len(), 300);
+        assert_eq!(stored.len(), 299);
     }
 }

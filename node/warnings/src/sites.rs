@@ -5,8 +5,9 @@ use verge_mqtt_proto::message::Message;
 use verge_v2x::{Decoded, Site};
 
 use super::accept::Draft;
-use super::record::{Authority, Key, Namespace, Rank, Subject, Version, cover, hash};
+use super::record::{Authority, Key, Namespace, Rank, Record, Subject, Version, cover, hash};
 use super::table::{DAY, Table};
+use crate::Host;
 use crate::v2x::V2x;
 
 /// Towns number their intersections alike, so an id is unique only within a cell of this size.
@@ -99,19 +100,35 @@ pub(super) fn is_covered(version: &Version, stored: &Version, now: UnixMillis) -
         && version.valid_until.since(now) <= stored.valid_until.since(now) * 2
 }
 
+/// Whether what a radio has overheard is stored: only where this node would know another's version,
+/// and knows none.
+pub(super) fn takes_overheard(
+    version: &Version,
+    known: Option<&Record>,
+    host: &dyn Host,
+    now: UnixMillis,
+) -> bool {
+    version.area.is_some_and(|area| host.serves(host.node(), area))
+        && known.is_none_or(|it| it.until <= now || it.current.account.is_overheard())
+}
+
 /// A repetition that is covered has the rank of the stored version.
-/// An IVIM without a time stamp counts from when it was signed or accepted.
+/// An IVIM without a time stamp counts from when it was signed or accepted. An overheard one ranks
+/// below all others, whatever it states.
 pub(super) fn rank(
     (version, subject): (&Version, Subject),
     stored: Option<&Version>,
     now: UnixMillis,
 ) -> Rank {
-    let unstamped = if subject == Subject::Sign { version.rank.renewed } else { 0 };
+    let is_overheard = version.account.is_overheard();
+    let has_time = subject == Subject::Sign && !is_overheard;
+    let [stated, unstamped] =
+        if has_time { [version.rank.time, version.rank.renewed] } else { [0, 0] };
     let Some(stored) = stored else {
-        let time = if version.rank.time == 0 { unstamped } else { version.rank.time };
-        return Rank { time, ..version.rank };
+        return Rank { time: if stated == 0 { unstamped } else { stated }, ..version.rank };
     };
-    let is_same = version.content == stored.content;
+    let is_same =
+        version.content == stored.content && is_overheard == stored.account.is_overheard();
     if is_same && is_covered(version, stored, now) {
         return stored.rank;
     }
@@ -119,7 +136,7 @@ pub(super) fn rank(
         stored.rank.time > now.0 + WRONG_MS
             && (stored.accepted.0..=now.0 + RIGHT_MS).contains(&stated)
     };
-    let time = match version.rank.time {
+    let time = match stated {
         _ if is_same => stored.rank.time,
         0 => unstamped.max(stored.rank.time + u64::from(stored.rank.is_end)),
         stated if is_corrected(stated) => stored.rank.time + 1,

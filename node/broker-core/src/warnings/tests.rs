@@ -35,6 +35,9 @@ struct Denm {
     privilege: Privilege,
 }
 
+/// Another user, since the certificates of one are taken for those of one station.
+const STRANGER: &str = "s\0stranger";
+
 const DENM: Denm = Denm {
     sequence: 1,
     time: 0,
@@ -177,7 +180,8 @@ fn security_a_signed_warning_outlasts_what_an_unknowing_node_accepts() {
     for (key, (signer, ends)) in
         (2..).zip([(None, true), (None, false), (Some(0), true), (Some(0), false)])
     {
-        let (forged, mut far) = (Denm { time: 1, signer, ends, ..DENM }, Node::new(key));
+        let forged = Denm { time: 1, signer, ends, author: STRANGER, ..DENM };
+        let mut far = Node::new(key);
         assert_eq!(node.publish(forged), Err(Refusal::NotOwner));
         far.wait(1);
         node.learn(far.publish(forged).unwrap());
@@ -193,7 +197,7 @@ fn security_a_signed_warning_outlasts_what_an_unknowing_node_accepts() {
 #[test]
 fn security_a_lapsed_claim_gives_no_seniority() {
     let (mut node, mut far, stranger) =
-        (Node::new(1), Node::new(2), Denm { signer: Some(0), ..DENM });
+        (Node::new(1), Node::new(2), Denm { signer: Some(0), author: STRANGER, ..DENM });
     node.publish(Denm { validity_secs: 1, ..stranger }).unwrap();
     node.wait(5);
     node.publish(Denm { time: 5, signer: Some(1), ..DENM }).unwrap();

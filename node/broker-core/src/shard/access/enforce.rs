@@ -183,7 +183,8 @@ impl Shard {
         subscribe: &Subscribe<'_>,
         now: Now,
     ) -> Option<bool> {
-        let disconnects = self.authz.policy().disconnects;
+        let disconnects =
+            self.authz.policy().disconnects && self.conns.get(&id).is_none_or(|it| !it.is_radio());
         if !self.authz.has_remote() && !disconnects {
             return None;
         }

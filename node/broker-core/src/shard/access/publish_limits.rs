@@ -32,7 +32,11 @@ impl Meter {
         packet_bytes_max: usize,
         now: Millis,
     ) -> Option<Box<Self>> {
-        let Terms { publish_rate_max, publish_bytes_rate_max, .. } = *terms;
+        // A radio carries many senders, and drops what exceeds its own `rate_max`.
+        let (publish_rate_max, publish_bytes_rate_max) = match conn.is_radio() {
+            true => (0, 0),
+            false => (terms.publish_rate_max, terms.publish_bytes_rate_max),
+        };
         let has_own_limit = conn.payload_bytes_max().is_some()
             || conn.usage().is_some_and(|usage| usage.quota.queued_bytes_max > 0);
         if publish_rate_max == 0 && publish_bytes_rate_max == 0 && !has_own_limit {

@@ -103,9 +103,10 @@ fn denied(
 ) -> Response {
     shard.authz.count_denial(Action::Publish);
     shard.raise_authorised(via.conn, Action::Publish, publish.topic.as_str(), false);
-    let is_v3 = shard.conns.get(&via.conn).is_some_and(|conn| !conn.version().is_v5());
+    let conn = shard.conns.get(&via.conn);
+    let is_v3 = conn.is_some_and(|conn| !conn.version().is_v5());
     let closes = match *refusal == Refusal::Denied {
-        true => shard.authz.policy().disconnects,
+        true => shard.authz.policy().disconnects && conn.is_none_or(|it| !it.is_radio()),
         false => is_v3 && publish.qos != QoS::AtMostOnce,
     };
     match closes {

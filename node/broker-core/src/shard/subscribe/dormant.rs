@@ -20,7 +20,7 @@ const PRUNED_EVERY: usize = 1_024;
 pub(in crate::shard) struct Unvisited(FxHashSet<SessionNo>);
 
 pub(in crate::shard) fn is_local(filter: &TopicFilter) -> bool {
-    filter.as_str().starts_with('$') && FilterParts::of(filter.as_str()).is_local()
+    matches!(filter.as_str().as_bytes(), [b'$', ..]) && FilterParts::of(filter.as_str()).is_local()
 }
 
 fn key_of(no: SessionNo, filter: &TopicFilter) -> KeyBuf {

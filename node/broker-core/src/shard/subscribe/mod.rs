@@ -205,8 +205,8 @@ impl Shard {
         }
         let v2x = &self.shared.extensions.v2x;
         // Before MQTT 5.0 only a V2X message can give a position.
-        let is_v5 = self.conns.get(&via.conn).is_some_and(|conn| conn.version().is_v5());
-        if !is_v5 && v2x.decoded_topics().is_empty() && filter.as_str().starts_with(NEAR_PREFIX) {
+        let is_v5 = || self.conns.get(&via.conn).is_some_and(|conn| conn.version().is_v5());
+        if filter.as_str().starts_with(NEAR_PREFIX) && v2x.decoded_topics().is_empty() && !is_v5() {
             return (ReasonCode::ImplementationSpecificError, None);
         }
         if v2x.is_on() && v2x.reserves(FilterParts::of(filter.as_str()).filter) {

@@ -35,7 +35,7 @@ struct Need {
 
 /// Whether a filter has a circle.
 pub(super) fn is_encircled(filter: &TopicFilter) -> bool {
-    filter.as_str().starts_with('$')
+    matches!(filter.as_str().as_bytes(), [b'$', ..])
         && matches!(FilterParts::of(filter.as_str()).narrow, Narrow::Circle(_) | Narrow::Near(_))
 }
 
