@@ -90,6 +90,21 @@ class StoppedVehicle(Example):
         car.publish("a/cam/car", self.at(5).uper())
         self.assertEqual(car.take(1)[0].topic, "a/denm/car")
 
+    def test_security_one_sender_does_not_use_up_the_warnings_of_others(self):
+        settings = "settings.issuers=node", "v2x.topics=+/denm/#", "warnings.per_principal_max=3"
+        node = Node(self, "node", [f"--set={it}" for it in settings])
+        node.wait_until_ready()
+        options = "--on=+/cam/#", "--publish=+/denm/#", "--config=1", f"--admin={node.admin}"
+        self.run_program("verge", "fn", "deploy", self.module, *options)
+        flood, car = Client(node, "flood"), Client(node, "car")
+        for client, stations in (flood, range(5)), (car, [9]):
+            self.addCleanup(client.close)
+            client.subscribe(f"a/denm/{client.name}")
+            for station, second in ((it, n) for it in stations for n in (0, 1)):
+                client.publish(f"a/cam/{client.name}", self.at(second, station=station).uper())
+            client.take(min(3, len(stations)))
+        self.assertEqual(len(node.warnings("a")), 4)
+
     def test_a_bad_config_fails_the_call(self):
         (call,) = self.run_test([self.car], "--config", "2m", check=False)
         self.assertTrue(call["error"])

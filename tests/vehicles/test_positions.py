@@ -1,5 +1,7 @@
 """A vehicle gets the warnings around it at any node, or somebody is told why not."""
 
+import signal
+
 from road import Car, Node, Road, cam, road
 
 V2X = "v2x.topics=road/v2x/#"
@@ -50,6 +52,44 @@ class Positions(Road):
 
     def test_a_unit_of_a_full_mesh_does_too(self):
         self.far_from_its_unit("full")
+
+    def test_a_regional_node_knows_the_far_clients_of_a_leaf_from_its_start(self):
+        hub = Node(self, "hub", "node.role=regional")
+        own = Node(self, "own", f"node.position={road(0)}", "mesh.dials_only=true", join=hub)
+        self.linked(hub, own)
+        car, far = Car(self, own.port, keep=True, tells={"verge-position": road(9)}), {"verge-position": road(9)}
+        car.subscribe("$near/300/tim")
+        sender = Car(self, hub.port, "sender", tells=far)
+        self.until("it is served", lambda: sender.publish("tim", "before") is not None and car.got)
+        self.servers["own"].send_signal(signal.SIGSTOP)
+        self.addCleanup(self.servers["own"].send_signal, signal.SIGCONT)
+        hub.stop()
+        hub.start()
+        Car(self, hub.port, "sender", tells=far).publish("tim", "meanwhile")
+        self.servers["own"].send_signal(signal.SIGCONT)
+        self.until("it has the message", lambda: own.publish("wake", "") or "meanwhile" in car.texts())
+
+    def test_a_circle_gets_each_retained_message_that_it_reaches_once(self):
+        node = Node(self, "node")
+        for km in (0, 1, 2, 50):
+            Car(self, node.port, "centre", tells={"verge-position": road(km)}).publish(f"tim/{km}", "x", retain=True)
+        car = Car(self, node.port)
+        car.subscribe("$near/300/tim/#")
+        for km in (0, 0.1, 0.9, 1, 1.1, 2):
+            car.report(km)
+        self.until("it has the last", lambda: "tim/2" in car.topics())
+        self.assertEqual(car.topics(), ["tim/0", "tim/1", "tim/2"])
+
+    def test_near_for_warnings_that_are_not_read_raises_an_alarm(self):
+        node = Node(self, "node", V2X)
+        car = Car(self, node.port, tells={"verge-position": road(0)})
+        for topic_filter in f"$near/0/{WARNINGS}", "$near/300/chat":
+            car.subscribe(topic_filter)
+        self.assertNotIn("$near", node.get("readyz"))
+        car.subscribe("$near/0/fleet/v2x/denm/#")
+        self.until("the alarm is raised", lambda: "outside v2x.topics" in node.get("readyz"))
+        car.leave()
+        self.until("it has ended", lambda: "$near" not in node.get("readyz"))
 
     def test_near_without_a_position_is_refused_or_raises_an_alarm(self):
         node = Node(self, "node")

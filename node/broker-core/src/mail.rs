@@ -47,6 +47,8 @@ pub enum ToShard {
     KeepAlives(ReturnPath, std::sync::Arc<Bulk>),
     /// The operator changes that of one. The closure is told the seconds that it has then.
     KeepAlive(verge_model::ClientKey, u16, Box<dyn FnOnce(Option<u16>) + Send>),
+    /// What a function has made, and the author whose message it was called for.
+    Outputs(Box<crate::rules::Outputs>, Option<verge_model::ClientId>),
     /// Reloaded limits, for the shard and for its driver.
     Configure(Box<ShardConfig>, OutputLimits),
 }
@@ -70,6 +72,7 @@ impl ToShard {
             | Self::Things(_)
             | Self::Answer(..)
             | Self::Command(..)
+            | Self::Outputs(..)
             | Self::KeepAlives(..)
             | Self::KeepAlive(..)
             | Self::Configure(..) => 1,

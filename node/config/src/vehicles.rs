@@ -78,7 +78,9 @@ impl FromStr for Advertise {
         };
         let bare = host.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(host);
         let host = match bare.parse::<IpAddr>() {
-            Ok(address) if address.is_unspecified() => return Err(AdvertiseError::Wildcard),
+            Ok(address) if address.to_canonical().is_unspecified() => {
+                return Err(AdvertiseError::Wildcard);
+            }
             Ok(IpAddr::V4(address)) => address.to_string(),
             Ok(IpAddr::V6(address)) => format!("[{address}]"),
             Err(_) if is_host_name(host) => host.to_owned(),

@@ -53,6 +53,7 @@ pub struct Runner {
     last_tick: u64,
     /// Whether the last call was the timer's.
     was_tick: bool,
+    last_sender: Sender,
     suspensions: Suspensions,
 }
 
@@ -69,6 +70,7 @@ impl Runner {
             last_call: now,
             last_tick: now,
             was_tick: false,
+            last_sender: Sender::default(),
             compiled: None,
             suspensions: Suspensions::default(),
         };
@@ -175,7 +177,15 @@ impl Runner {
         self.run(Sender::new(author), call, now)
     }
 
+    /// The author whose message or event has led to the last call, if any has.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_author(&self) -> Option<&str> {
+        self.last_sender.author()
+    }
+
     fn run(&mut self, sender: Sender, mut call: Call, now: u64) -> Report {
+        self.last_sender.clone_from(&sender);
         (self.last_call, self.was_tick) = (now, call.trigger == Trigger::Timer);
         self.state.commit();
         self.state.expire(now);

@@ -28,6 +28,10 @@ impl Sender {
         Self(author.into())
     }
 
+    pub(crate) fn author(&self) -> Option<&str> {
+        Some(&*self.0).filter(|it| !it.is_empty())
+    }
+
     /// Its verified name. A rule, bridge or function has none.
     pub(crate) fn principal(&self) -> Option<&str> {
         Principal::of_author(&self.0).1.name.filter(|it| *it != RULE_PRINCIPAL)

@@ -1,7 +1,8 @@
 //! Who has stored how much of a function's state.
 //!
 //! The first [`COMMON_BYTES_MAX`] go to whoever comes first. Beyond them is a reserve, of which each
-//! client, principal and realm can have only a part. So a sender that fills the state stops no other.
+//! realm and principal can have only a part of what others have left. So senders that fill the state
+//! leave room for the next.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +10,12 @@ use crate::sender::Levels;
 
 const COMMON_BYTES_MAX: usize = 1 << 20;
 const RESERVE_BYTES_MAX: usize = 1 << 20;
-const REALM_BYTES_MAX: usize = 512 << 10;
-const PRINCIPAL_BYTES_MAX: usize = 256 << 10;
+
+/// A realm has at most this part of the reserve that other realms leave.
+const REALM_DIVISOR: usize = 2;
+
+/// A principal has at most this part of what others leave of its realm's, or [`SENDER_BYTES_MAX`].
+const PRINCIPAL_DIVISOR: usize = 4;
 
 /// A client that has more than this in all gets nothing of the reserve, unless it is one entry.
 const SENDER_BYTES_MAX: usize = 4 << 10;
@@ -55,11 +60,14 @@ impl Shares {
         old.inspect(|it| self.remove(*it));
         let used = |level: u64| self.used.get(&level).copied().unwrap_or(0);
         let is_reserve = self.common + bytes > COMMON_BYTES_MAX;
+        let (free, own) = (RESERVE_BYTES_MAX.saturating_sub(self.reserve), used(by.principal));
+        let of_realm = (free + used(by.realm)) / REALM_DIVISOR;
+        let of_principal = (of_realm + own).saturating_sub(used(by.realm)) / PRINCIPAL_DIVISOR;
         let fits = !is_reserve
             || (used(by.client) == 0 || used(by.client) + bytes <= SENDER_BYTES_MAX)
-                && used(by.principal) + bytes <= PRINCIPAL_BYTES_MAX
-                && used(by.realm) + bytes <= REALM_BYTES_MAX
-                && self.reserve + bytes <= RESERVE_BYTES_MAX;
+                && own + bytes <= of_principal.max(SENDER_BYTES_MAX)
+                && (used(by.realm) + bytes <= of_realm || own == 0 && bytes <= SENDER_BYTES_MAX)
+                && bytes <= free;
         old.inspect(|it| self.add(*it));
         fits.then_some(Charge { owner: Some(by), bytes, is_reserve })
     }
@@ -110,19 +118,24 @@ mod tests {
             flood(&|it| format!("a\0car-{it}\u{1f}north")),
             flood(&|_| "a\0car\u{1f}south".into()),
         ];
-        assert_eq!(stored, [1_024, 4, 252, 256, 4]);
+        assert_eq!(stored, [1_024, 4, 124, 96, 4]);
         all.into_iter().for_each(|it| shares.remove(it));
         assert_eq!((shares.bytes(), shares.used.len()), (0, 0));
     }
 
     #[test]
-    fn restarts_make_no_room() {
-        let mut entries = 0;
-        for _ in 0..5 {
-            let mut shares = Shares::default();
-            (0..entries).for_each(|_| shares.add(shares.restored(1_024)));
-            entries += (0..2_000).filter_map(|it| store(&mut shares, &format!("a\0{it}"))).count();
+    fn security_many_users_and_restarts_leave_room_for_a_newcomer_within_the_limit() {
+        let (mut entries, mut shares) = (0, Shares::default());
+        for round in 0..20 {
+            if round < 10 {
+                shares = Shares::default();
+                (0..entries).for_each(|_| shares.add(shares.restored(1_024)));
+            }
+            entries += (0..2_000)
+                .filter_map(|it| store(&mut shares, &format!("{it}\0user-{round}")))
+                .count();
+            assert!(shares.admit(Sender::new("a\0new").levels(), 200, None).is_some(), "{round}");
         }
-        assert_eq!(entries * 1_024, COMMON_BYTES_MAX + RESERVE_BYTES_MAX);
+        assert!(entries * 1_024 <= COMMON_BYTES_MAX + RESERVE_BYTES_MAX);
     }
 }

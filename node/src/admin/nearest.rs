@@ -115,6 +115,11 @@ pub(super) fn warnings(admin: &Admin) -> Vec<String> {
             unserved.unlocated
         )
     });
+    // Anybody may read `/readyz`, so the filter is only logged at debug level.
+    let unread = unserved.unread.map(|filter| {
+        tracing::debug!(filter, "a $near subscription is outside v2x.topics");
+        "position: a client expects V2X messages by $near on topics outside v2x.topics, and misses them; see `verge ctl subscriptions`".to_owned()
+    });
     let ignored = unserved.has_ignored_clients.then(|| {
         "position: clients are beyond v2x.node_range_m, and nodes of an earlier release send them no warnings"
             .to_owned()
@@ -122,6 +127,7 @@ pub(super) fn warnings(admin: &Admin) -> Vec<String> {
     let addresses = admin.listeners.address_problems().into_iter();
     unlocated
         .into_iter()
+        .chain(unread)
         .chain(ignored)
         .chain(addresses.map(|it| format!("listeners: {it}")))
         .collect()

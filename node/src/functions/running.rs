@@ -8,15 +8,15 @@ use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use verge_broker_core::internal::ToShard;
 use verge_broker_core::rules::{Custody, Outputs};
-use verge_broker_core::shard::api::Mail;
 use verge_broker_core::shared::NodeShared;
 use verge_functions::{Count, Function, Report, Runner, StateChanges};
 use verge_runtime::clock::wall;
 use verge_storage::{Family, KeyRange, StoreError};
 
 use super::worker::{Inbox, Program};
-use crate::mailbox::shard::{ShardMail, ShardMailbox};
+use crate::mailbox::shard::ShardMailbox;
 
 /// Rows of durable state that are read at once.
 const PAGE_ROWS: usize = 1_024;
@@ -81,7 +81,8 @@ impl Running {
                     if let Some(changes) = changes.as_mut().filter(|_| created_at.is_some()) {
                         changes.rows.push((StateChanges::CREATED_AT.into(), created_at.clone()));
                     }
-                    *commit = self.outlet.send(runner.function(), report, changes)
+                    *commit =
+                        self.outlet.send(runner.function(), runner.last_author(), report, changes)
                 }
                 Err(_) => runner.function().activity().note_error(
                     Count::Failed,
@@ -161,7 +162,11 @@ impl Running {
             return Some(());
         }
         let function = Arc::new(Function::new(name, <_>::default(), Arc::default()).ok()?);
-        self.outlet.send(&function, Report::default(), Some(changes))?.recv().ok()?.then_some(())
+        self.outlet
+            .send(&function, None, Report::default(), Some(changes))?
+            .recv()
+            .ok()?
+            .then_some(())
     }
 
     fn rows_of(&self, name: &str) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
@@ -182,6 +187,7 @@ impl Outlet {
     fn send(
         &self,
         function: &Arc<Function>,
+        author: Option<&str>,
         report: Report,
         changes: Option<StateChanges>,
     ) -> Option<Commit> {
@@ -199,7 +205,7 @@ impl Outlet {
             }
         }));
         let outputs = Outputs { function: Arc::clone(function), effects, callers, custody };
-        self.shard.put(ShardMail(Mail::Outputs(Box::new(outputs))));
+        self.shard.send(ToShard::Outputs(Box::new(outputs), author.map(Into::into)));
         commit
     }
 }

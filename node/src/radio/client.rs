@@ -237,6 +237,10 @@ impl Client {
 
     fn send(&mut self, publish: &Publish<'_>, now: Now) {
         let PublishProperties { user_properties, subscription_ids, .. } = &publish.properties;
+        // It only removes a retained message.
+        if publish.payload.is_empty() {
+            return;
+        }
         let is_from_radio = user_properties.get(RADIO_PROPERTY).is_some();
         for place in 0..self.senders.len() {
             let filter = Some(self.senders[place].section.filter.as_str());

@@ -67,7 +67,7 @@ impl Publisher {
     }
 
     /// A bridge is a gateway.
-    fn named(author: &ClientId) -> Self {
+    pub fn named(author: &ClientId) -> Self {
         let is_gateway = author.ends_with(RULE_PRINCIPAL);
         Self {
             author: Arc::clone(author),

@@ -11,7 +11,14 @@ use super::record::{Account, Record, Subject, Version, hash};
 /// A message counts once for each started unit of its size.
 const UNIT_BYTES: usize = 2_048;
 
-/// The hashes of [overheard](Account::overheard) accounts are below this, and others nearly never.
+/// An account's hash begins with the tag of its realm, which the message of a rule or function does not name.
+const TAG_SHIFT: u32 = u64::BITS - u16::BITS;
+
+fn realm_tag(realm: Option<&str>) -> u16 {
+    (hash(&realm) as u16).max(1)
+}
+
+/// The hashes of [overheard](Account::overheard) accounts are below this.
 const OVERHEARD_HASHES: u64 = 1 << 32;
 
 impl Account {
@@ -22,17 +29,23 @@ impl Account {
     pub(super) fn of(author: &str) -> Self {
         let (client_id, Principal { name, realm, .. }) = Principal::of_author(author);
         let client_id = Some(client_id).filter(|_| name.is_none_or(|it| it == RULE_PRINCIPAL));
-        Self { hash: hash(&(name, realm, client_id)), is_anonymous: name.is_none() }
+        let tag = u64::from(realm_tag(realm)) << TAG_SHIFT;
+        Self { hash: tag, is_anonymous: name.is_none() }.derived(hash(&(name, realm, client_id)))
+    }
+
+    /// Another account of its realm.
+    fn derived(self, hash: u64) -> Self {
+        Self { hash: self.hash >> TAG_SHIFT << TAG_SHIFT | hash >> u16::BITS, ..self }
     }
 
     /// That of what its holder relays for a signer.
     pub(super) fn on_behalf_of(self, signer: Signer) -> Self {
-        Self { hash: hash(&(self.hash, signer)), ..self }
+        self.derived(hash(&(self.hash, signer)))
     }
 
     /// That of its holder's negations.
     pub(super) fn negating(self) -> Self {
-        Self { hash: hash(&self), ..self }
+        self.derived(hash(&self))
     }
 
     /// That of what a radio has received from anybody with a transmitter.
@@ -56,15 +69,19 @@ impl Version {
 /// What is stored for one realm, of warnings or of sites. Anonymous clients are apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Holder {
-    realm: Option<u64>,
+    realm: u16,
     is_site: bool,
     is_anonymous: bool,
 }
 
 impl Holder {
     fn of(subject: Subject, version: &Version) -> Self {
+        let (_, Principal { name, realm, .. }) = Principal::of_author(&version.message.publisher);
         Self {
-            realm: Principal::of_author(&version.message.publisher).1.realm.map(|it| hash(&it)),
+            realm: match name {
+                Some(RULE_PRINCIPAL) => (version.account.hash >> TAG_SHIFT) as u16,
+                Some(_) | None => realm_tag(realm),
+            },
             is_site: subject != Subject::Warning,
             is_anonymous: version.account.is_anonymous,
         }

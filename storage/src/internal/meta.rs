@@ -80,7 +80,11 @@ pub const SETTING_COPIES: Rows = Rows { prefix: b"setting-copy/", is_data: false
 /// A `$local` subscription whose client has not connected to this node.
 pub const DORMANT: Rows = Rows { prefix: b"dormant/", is_data: false };
 
-const ALL: [Rows; 28] = [
+/// The circles that a peer has announced beyond its range.
+pub const COVERAGE: Rows = Rows { prefix: b"coverage/", is_data: false };
+
+const ALL: [Rows; 29] = [
+    COVERAGE,
     DORMANT,
     TOPOLOGY,
     LOANS,

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use verge_mesh_proto::{Channel, LISTENERS_MAX, LinkKind, NodeInfo, Service};
 use verge_model::{NodeKey, Now, Point, Role};
 
-use super::Hub;
 use super::coverage::OwnCoverage;
+use super::{Hub, stored_coverage};
 use crate::places::advertised::{Advertised, ListenerKind, is_loopback};
 use crate::places::coverage::Covered;
 use crate::places::destinations::{Destination, Way};
@@ -80,12 +80,9 @@ impl Hub {
         if !self.directory.readers.contains(&peer) {
             return;
         }
-        // Its coverage follows if it has any, so an idle link carries none.
-        self.shared.places.set_coverage(peer, Vec::new());
         self.tell(peer, &Frame::Listeners(self.own_listeners()));
-        if !self.directory.coverage.announced.is_empty() {
-            self.tell(peer, &Frame::Coverage(self.directory.coverage.announced.clone()));
-        }
+        // Also if it is empty: the peer keeps the last one until then.
+        self.tell(peer, &Frame::Coverage(self.directory.coverage.announced.clone()));
         if !self.core.is_leaf(peer) {
             let leaves = Vec::from_iter(self.directory.passed_on.clone());
             let is_own = |(leaf, _): &(NodeKey, Entry)| self.directory.readers.contains(leaf);
@@ -99,7 +96,7 @@ impl Hub {
     pub(super) fn forget_entry(&mut self, node: NodeKey) {
         self.directory.entries.remove(&node);
         self.directory.passed_on.remove(&node);
-        self.shared.places.set_coverage(node, Vec::new());
+        stored_coverage::replace(&self.shared.places, node, Vec::new(), &mut self.batch);
     }
 
     /// This node's listeners have changed.
@@ -136,7 +133,8 @@ impl Hub {
                 self.take_entry(peer, Entry { listeners, is_open: true });
             }
             Ok(Frame::Coverage(circles)) => {
-                let added = self.shared.places.set_coverage(peer, circles);
+                let added =
+                    stored_coverage::replace(&self.shared.places, peer, circles, &mut self.batch);
                 self.with_components(now, |all, cx| all.warnings.offer_again(peer, &added, cx));
             }
             Ok(Frame::Leaves(leaves)) if is_server => {

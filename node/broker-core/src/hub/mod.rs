@@ -35,6 +35,7 @@ pub(crate) mod reports;
 pub(crate) mod restate;
 mod routes;
 mod second_copies;
+mod stored_coverage;
 mod strict;
 mod take_back;
 #[cfg(test)]
@@ -182,6 +183,7 @@ impl Hub {
             shared_head: <_>::default(),
             outputs: Actions::new(),
         };
+        stored_coverage::restore(&this.shared.places, this.shared.store());
         this.take_part();
         this.core.open_channels();
         this.core.time_late_routes_from(late::timeline::HISTORY);

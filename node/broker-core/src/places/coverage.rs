@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use verge_model::{Circle, LatLon, NodeKey, Point, UnixMillis};
+use verge_mqtt_proto::TopicFilter;
 
 use super::Places;
 use crate::shard::api::SessionNo;
@@ -35,10 +36,12 @@ pub(crate) enum Covered {
 }
 
 /// What a node cannot serve.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Unserved {
     /// Clients with a `$near` subscription that have given no position for some seconds.
     pub unlocated: usize,
+    /// A filter of a connected client that needs V2X messages to be read, on topics that are not.
+    pub unread: Option<String>,
     /// Whether it has clients beyond its range, and a peer whose release sends nothing for those.
     pub has_ignored_clients: bool,
 }
@@ -52,6 +55,8 @@ pub(super) struct Coverage {
     needed: Mutex<BTreeMap<Covered, usize>>,
     /// Since when connected `$near` subscribers have had no position.
     unlocated: Mutex<FxHashMap<SessionNo, UnixMillis>>,
+    /// How many connected clients have each such filter.
+    unread: Mutex<BTreeMap<TopicFilter, usize>>,
     has_older_peers: AtomicBool,
 }
 
@@ -128,6 +133,10 @@ impl Places {
         added
     }
 
+    pub(crate) fn coverage_of(&self, node: NodeKey) -> Vec<Covered> {
+        self.coverage.announced.read().get(&node).cloned().unwrap_or_default()
+    }
+
     /// A client needs a circle. Returns whether it is the first, of which the hub must be told.
     pub(crate) fn need(&self, circle: Covered) -> bool {
         let mut needed = self.coverage.needed.lock();
@@ -156,6 +165,17 @@ impl Places {
         };
     }
 
+    /// A client's [unread](Unserved::unread) filter has changed.
+    pub(crate) fn exchange_unread(&self, old: Option<&TopicFilter>, new: Option<&TopicFilter>) {
+        if old != new {
+            let mut unread = self.coverage.unread.lock();
+            new.into_iter().for_each(|it| *unread.entry(it.clone()).or_default() += 1);
+            if let Some((filter, count @ 2..)) = old.and_then(|it| unread.remove_entry(it)) {
+                unread.insert(filter, count - 1);
+            }
+        }
+    }
+
     pub(crate) fn set_has_older_peers(&self, is_so: bool) {
         self.coverage.has_older_peers.store(is_so, Ordering::Relaxed);
     }
@@ -164,10 +184,11 @@ impl Places {
     #[doc(hidden)]
     #[must_use]
     pub fn unserved(&self, now: UnixMillis) -> Unserved {
-        let Coverage { unlocated, needed, has_older_peers, .. } = &self.coverage;
+        let Coverage { unlocated, unread, needed, has_older_peers, .. } = &self.coverage;
         let is_overdue = |since: &&UnixMillis| now.since(**since) >= UNLOCATED_MAX;
         Unserved {
             unlocated: unlocated.lock().values().filter(is_overdue).count(),
+            unread: unread.lock().keys().next().map(|it| it.as_str().to_owned()),
             has_ignored_clients: has_older_peers.load(Ordering::Relaxed)
                 && !needed.lock().is_empty(),
         }

@@ -165,7 +165,7 @@ pub(crate) fn extend(fields: &mut Map, more: impl IntoIterator<Item = (&'static 
 }
 
 /// The fields that every event of a client has.
-pub(crate) fn client_fields(client: &Client<'_>) -> Map {
+pub(crate) fn client_fields(client: &Client<'_>, is_superuser: bool) -> Map {
     let mut fields = Map::new();
     extend(
         &mut fields,
@@ -176,7 +176,7 @@ pub(crate) fn client_fields(client: &Client<'_>) -> Map {
             ("peerhost", client.peer.ip().to_string().into()),
             ("peername", client.peer.to_string().into()),
             ("sockname", client.listener.rsplit("://").next().into()),
-            ("is_superuser", client.login.superuser.into()),
+            ("is_superuser", is_superuser.into()),
             ("client_attrs", attributes(client)),
         ],
     );

@@ -93,6 +93,7 @@ impl Shard {
                 self.shared.liveness.note(now.mono);
                 early::take_previews(self, previews, now);
             }
+            ToShard::Outputs(outputs, author) => self.take_outputs(*outputs, author.as_ref(), now),
             ToShard::ClaimOwnSessions => super::handover::offer::claim_own_sessions(self, now),
             ToShard::KeepAlives(path, bulk) => set_options::apply(self, &bulk, path, now),
             ToShard::KeepAlive(client, secs, reply) => {
@@ -164,7 +165,7 @@ impl Shard {
                     self.publish_own(Origin::System, message, false, now);
                 }
             }
-            Mail::Outputs(outputs) => self.take_outputs(*outputs, now),
+            Mail::Outputs(outputs) => self.take_outputs(*outputs, None, now),
             Mail::Ingress(ingress) => self.handle_ingress(ingress, now),
             Mail::Event(event, fields) => self.tally.events.push(event, fields, None),
             Mail::CloseWindows => self.close_windows(now),

@@ -22,6 +22,7 @@ struct config {
 };
 
 static bool read_config(struct config *config);
+static uint64_t hash_of(int32_t field);
 static int32_t publish_cam(void);
 static int32_t write_row(const struct config *config, const struct verge_v2x *cam);
 
@@ -33,7 +34,8 @@ int32_t verge_call(void) {
     }
     struct verge_v2x cam;
     if (!verge_cam(&cam)) return 0;
-    uint32_t station = (uint32_t)cam.station_id;
+    // A client chooses its station id, but not its principal.
+    uint64_t station[] = {hash_of(VERGE_PRINCIPAL) * 31 + hash_of(VERGE_REALM), (uint32_t)cam.station_id};
     struct verge_position last, position = {cam.lat, cam.lon};
 
     // The entry expires when the next position is due.
@@ -62,6 +64,17 @@ static bool read_config(struct config *config) {
     config->sink = at;
     config->sink_len = (uint32_t)(end - at);
     return config->secs > 0 && (at == end || at[-1] == ' ');
+}
+
+// FNV-1a
+static uint64_t hash_of(int32_t field) {
+    char text[TOPIC_BYTES_MAX];
+    int32_t len = verge_get(field, text, sizeof text);
+    uint64_t hash = 0xcbf29ce484222325;
+    for (int32_t at = 0; at < len && at < TOPIC_BYTES_MAX; at++) {
+        hash = (hash ^ (uint8_t)text[at]) * 0x100000001b3;
+    }
+    return hash;
 }
 
 static int32_t publish_cam(void) {

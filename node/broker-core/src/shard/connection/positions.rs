@@ -15,6 +15,8 @@ pub(in crate::shard) struct Positions {
     last: FxHashMap<ConnId, Point>,
     /// The connections whose sessions have a `$near` subscription.
     pub(in crate::shard) followed: FxHashMap<ConnId, SessionNo>,
+    /// Where those were when they were last sent the retained messages around them.
+    pub(in crate::shard) searched: FxHashMap<ConnId, Point>,
     /// On a node that reads V2X messages, the connections that have resumed subscriptions.
     pub(in crate::shard) resumed: FxHashSet<ConnId>,
 }
@@ -75,6 +77,7 @@ impl Positions {
         if !self.followed.is_empty()
             && let Some(session) = self.followed.remove(&id)
         {
+            self.searched.remove(&id);
             places.unfollow(session, id);
         }
     }

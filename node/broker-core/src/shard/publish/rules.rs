@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use verge_access::Action;
-use verge_model::Now;
+use verge_model::{ClientId, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{CloseCause, QoS, ReasonCode, TopicFilter};
 use verge_rules::{Event, Input, Value};
 use verge_v2x::Verdict;
+use verge_warnings::accept::Publisher;
 
 use crate::admission::{Draft, Origin, Refusal, admit};
 use crate::planner::Plan;
@@ -179,14 +180,22 @@ Err(cause) => tracing::warn!(source = &**source.text(), %cause, "a bridged messa
         if stored { self.turn.when_durable(Effect::Custody(custody)) } else { custody.0(true) }
     }
 
-    /// Publishes and stores what one call of a function has made.
-    pub(in crate::shard) fn take_outputs(&mut self, outputs: Outputs, now: Now) {
+    /// Publishes and stores what one call of a function has made. Its warnings count for the `author` of its input.
+    pub(in crate::shard) fn take_outputs(
+        &mut self,
+        outputs: Outputs,
+        author: Option<&ClientId>,
+        now: Now,
+    ) {
         let Outputs { function, effects, callers, custody } = outputs;
         if self.shutting_down {
             return custody.0(false);
         }
         let mut is_taken = false;
-        let stored = self.with_run(now, |run| is_taken = run.outputs(&function, effects, callers));
+        let stored = self.with_run(now, |run| {
+            run.publisher = author.map(Publisher::named);
+            is_taken = run.outputs(&function, effects, callers);
+        });
         if stored { self.turn.when_durable(Effect::Custody(custody)) } else { custody.0(is_taken) }
     }
 
@@ -279,8 +288,11 @@ Err(cause) => tracing::warn!(source = &**source.text(), %cause, "a bridged messa
     #[cold]
     fn record(&mut self, event: Event, id: ConnId, more: Vec<(&'static str, Value)>) {
         let Some(conn) = self.conns.get(&id).filter(|conn| !conn.is_of_api()) else { return };
-        let mut fields =
-            self.authz.client(conn).map(|client| client_fields(&client)).unwrap_or_default();
+        let mut fields = self
+            .authz
+            .client(conn)
+            .map(|client| client_fields(&client, self.authz.policy().is_superuser(&client)))
+            .unwrap_or_default();
         let session = conn.session().and_then(|no| self.sessions.get(&no));
         let is_anonymous = conn.client.as_ref().is_none_or(|client| client.name().is_none());
         extend(

@@ -33,7 +33,8 @@ pub(super) fn take(
         false => client.permission(&publication_of(Origin::Client, topic, publish)),
     };
     let Some(conn) = shard.conns.get(&via.conn) else { return };
-    let is_superuser = shard.authz.client(conn).is_some_and(|it| it.login.superuser);
+    let is_superuser =
+        shard.authz.client(conn).is_some_and(|it| shard.authz.policy().is_superuser(&it));
     let is_allowed = is_superuser || topic != BULK_TOPIC;
     if let Err(cause) = admitted.and(is_allowed.then_some(()).ok_or(Refusal::Denied)) {
         return refusal::answer(shard, via, publish, topic, cause, now);

@@ -11,6 +11,7 @@
 //! | `auto` | subscriptions that every client gets on connecting |
 //! | `chunked` | applies a packet with many filters in chunks |
 //! | `nearby` | moves `$near` subscriptions, and sends stored warnings |
+//! | `entering` | sends the retained messages that a moving circle reaches |
 //! | `needs` | what clients need beyond the unit's range |
 //! | `dormant` | `$local` subscriptions whose client has not connected here |
 //! | `retained` | sends retained messages to new subscriptions |
@@ -18,6 +19,7 @@
 mod auto;
 pub(super) mod chunked;
 pub(super) mod dormant;
+mod entering;
 pub(super) mod nearby;
 pub(super) mod needs;
 pub(super) mod retained;

@@ -71,6 +71,7 @@ impl Shard {
         self.positions.followed.insert(id, no);
         if let Some(at) = self.positions.of(id) {
             self.shared.places.follow(no, id, at);
+            self.positions.searched.entry(id).or_insert(at);
         }
     }
 
@@ -85,6 +86,8 @@ impl Shard {
         }
         if session.wanted().any(|filter| filter.as_str().starts_with(NEAR_PREFIX)) {
             self.begin_following(no);
+            self.positions.searched.remove(&id);
+            super::entering::look(self, id, no, now);
         }
         if self.shared.extensions.v2x.is_on() {
             self.positions.resumed.insert(id);
@@ -118,10 +121,12 @@ impl Shard {
         needs::moved(self, id, at);
         let Some(&no) = self.positions.followed.get(&id) else { return };
         let from = self.shared.places.of_follower(no);
-        if self.shared.places.follow(no, id, at) && self.shared.extensions.v2x.is_on() {
+        let has_moved = self.shared.places.follow(no, id, at);
+        if has_moved && self.shared.extensions.v2x.is_on() {
             let has_resumed = self.positions.resumed.contains(&id);
             self.warn(id, no, Occasion::Moved { from, has_resumed }, now);
         }
+        super::entering::look(self, id, no, now);
     }
 
     /// Sends a session's subscriptions what they are due, each record once.

@@ -31,6 +31,19 @@ struct Need {
     fixed: Vec<Covered>,
     /// Its session, while that has a `$near` subscription and no position.
     unlocated: Option<SessionNo>,
+    /// One of its filters that [needs V2X](needs_v2x) on topics that are not read.
+    unread: Option<TopicFilter>,
+}
+
+/// Whether a circle is useless unless payloads are read: it has no size, or its topics are named after a message.
+fn needs_v2x(parts: &FilterParts<'_>) -> bool {
+    let is_message = |level: &str| {
+        ["denm", "ivim", "mapem", "spatem"].iter().any(|it| level.eq_ignore_ascii_case(it))
+    };
+    match parts.narrow {
+        Narrow::Near(metres) => metres == 0 || parts.filter.split('/').any(is_message),
+        Narrow::Circle(_) | Narrow::Anywhere | Narrow::Node | Narrow::Region => false,
+    }
 }
 
 /// Whether a filter has a circle.
@@ -68,8 +81,9 @@ impl Needs {
     /// A connection has ended.
     pub(in crate::shard) fn forget(&mut self, id: ConnId, places: &Places) {
         if !self.clients.is_empty()
-            && let Some(Need { around, fixed, unlocated, .. }) = self.clients.remove(&id)
+            && let Some(Need { around, fixed, unlocated, unread, .. }) = self.clients.remove(&id)
         {
+            places.exchange_unread(unread.as_ref(), None);
             exchange(around.into_iter().flatten().chain(fixed), [], places);
             unlocated.into_iter().for_each(|no| places.set_unlocated(no, None));
         }
@@ -117,8 +131,12 @@ fn review(shard: &mut Shard, id: ConnId, now: Now) {
     let Some(session) = shard.session_of(id).and_then(|no| shard.sessions.get(&no)) else { return };
     let (range, places, at) = (range_of(shard), &shard.shared.places, shard.positions.of(id));
     let mut need = Need::default();
-    for parts in session.wanted().map(|filter| FilterParts::of(filter.as_str())) {
+    for filter in session.wanted() {
+        let parts = FilterParts::of(filter.as_str());
         let wants_warnings = || shard.shared.extensions.v2x.may_read(parts.filter);
+        if needs_v2x(&parts) && !wants_warnings() {
+            need.unread = Some(filter.clone());
+        }
         match parts.narrow {
             Narrow::Near(metres) => {
                 need.unlocated = at.is_none().then_some(session.no);
@@ -133,6 +151,7 @@ fn review(shard: &mut Shard, id: ConnId, now: Now) {
     need.around =
         at.zip(range).map(|(at, range)| around(at, need.near_m, range)).unwrap_or_default();
     let before = shard.needs.clients.remove(&id).unwrap_or_default();
+    places.exchange_unread(before.unread.as_ref(), need.unread.as_ref());
     if before.unlocated != need.unlocated {
         places.set_unlocated(session.no, need.unlocated.map(|_| now.wall));
     }

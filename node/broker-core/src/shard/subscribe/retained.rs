@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
-use verge_model::Now;
+use verge_model::{Now, Point};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Stored, StreamTag, Subscription};
 use verge_mqtt_proto::{QoS, TopicFilter};
@@ -74,6 +74,11 @@ impl Replays {
         !self.ready.is_empty()
     }
 
+    /// Whether some are retained messages, and not only warnings and sites.
+    pub(super) fn wants_retained(&self, no: SessionNo) -> bool {
+        self.sessions.get(&no).is_some_and(|it| it.filters.values().any(|it| it.wants_retained))
+    }
+
     /// Whether a session is still to be sent some.
     pub(in crate::shard) fn is_for(&self, no: SessionNo) -> bool {
         self.sessions.contains_key(&no)
@@ -95,8 +100,17 @@ struct Asked {
     /// Behind which path it goes on.
     after: Option<String>,
     wants_retained: bool,
+    cause: Cause,
     /// Warnings and sites, which come first, from the end of the list.
     records: Vec<Id>,
+}
+
+/// Why retained messages are sent.
+#[derive(Debug, Clone, Copy)]
+enum Cause {
+    Subscribed,
+    /// The circle of a `$near` subscription has moved, from this centre if it had one.
+    Moved(Option<Point>),
 }
 
 /// What is done at once.
@@ -184,7 +198,16 @@ impl Shard {
         let mut records = records.into_iter();
         let asked = subscriptions.into_iter().map(|(filter, subscription)| {
             let records = records.next().unwrap_or_default();
-            ((filter, tag), Asked { subscription, after: None, wants_retained: true, records })
+            (
+                (filter, tag),
+                Asked {
+                    subscription,
+                    after: None,
+                    wants_retained: true,
+                    cause: Cause::Subscribed,
+                    records,
+                },
+            )
         });
         self.begin_replays(no, asked, now)
     }
@@ -197,7 +220,39 @@ impl Shard {
         now: Now,
     ) -> usize {
         let asked = due.into_iter().map(|(of, subscription, records)| {
-            (of, Asked { subscription, after: None, wants_retained: false, records })
+            (
+                of,
+                Asked {
+                    subscription,
+                    after: None,
+                    wants_retained: false,
+                    cause: Cause::Subscribed,
+                    records,
+                },
+            )
+        });
+        self.begin_replays(no, asked, now)
+    }
+
+    /// Owes `$near` subscriptions the retained messages that their circles did not have around `from`.
+    pub(super) fn replay_entered(
+        &mut self,
+        no: SessionNo,
+        due: Vec<((TopicFilter, StreamTag), Subscription)>,
+        from: Option<Point>,
+        now: Now,
+    ) -> usize {
+        let asked = due.into_iter().map(|(of, subscription)| {
+            (
+                of,
+                Asked {
+                    subscription,
+                    after: None,
+                    wants_retained: true,
+                    cause: Cause::Moved(from),
+                    records: Vec::new(),
+                },
+            )
         });
         self.begin_replays(no, asked, now)
     }
@@ -222,6 +277,7 @@ impl Shard {
                 // Retained messages that are asked for again begin anew.
                 if !asked.wants_retained {
                     (asked.after, asked.wants_retained) = (earlier.after, earlier.wants_retained);
+                    asked.cause = earlier.cause;
                 }
                 asked.records = self.shared.warnings().joined(earlier.records, &asked.records);
             }
@@ -316,8 +372,7 @@ impl Shard {
         let records = asked.records.split_off(asked.records.len().saturating_sub(limit));
         let mut page = Page::default();
         if asked.wants_retained && records.len() < limit {
-            page =
-                self.retained_page((no, &of.0), asked.after.as_deref(), limit - records.len(), now);
+            page = self.retained_page((no, &of.0), &asked, limit - records.len(), now);
             (asked.wants_retained, asked.after) = (page.more.is_some(), page.more.take());
         }
         let Page { mut messages, steps, .. } = page;
@@ -400,7 +455,7 @@ impl Shard {
     fn retained_page(
         &self,
         (no, filter): (SessionNo, &TopicFilter),
-        after: Option<&str>,
+        asked: &Asked,
         limit: usize,
         now: Now,
     ) -> Page {
@@ -412,12 +467,26 @@ impl Shard {
             }
             let Some(message) = value.message.as_deref() else { return false };
             let area = || places.area_of_message(message, value.extent.position);
+            let had = |from| nearby::admits(parts.narrow, value, &area, || from, &self.shared);
             nearby::admits(parts.narrow, value, &area, || places.of_follower(no), &self.shared)
+                && !matches!(asked.cause, Cause::Moved(from) if had(from))
         };
-        let mut page = self.shared.retained.page(parts.filter, after, now.wall, limit, wanted);
+        let mut page = self.shared.retained.page(
+            parts.filter,
+            asked.after.as_deref(),
+            now.wall,
+            limit,
+            wanted,
+        );
         if matches!(parts.narrow, Narrow::Near(_)) {
             let v2x = &self.shared.extensions.v2x;
-            page.messages.retain(|it| !verge_warnings::sites::is_outdated(v2x, it, now.wall));
+            page.messages.retain(|it| match asked.cause {
+                Cause::Subscribed => !verge_warnings::sites::is_outdated(v2x, it, now.wall),
+                // A site follows the circle as a record.
+                Cause::Moved(_) => {
+                    !v2x.reads(it.topic.as_str()) || v2x.draft_of(it, now.wall).is_none()
+                }
+            });
         }
         page
     }
