@@ -162,6 +162,66 @@ class Radios(MeshTest):
         walker.publish("walk/v2x/psm", j2735.psm(8, place, 1, 0))
         self.assertEqual([it.payload for it in walker.take(2)], stored)
 
+    def test_a_signal_stays_in_its_town_when_a_far_client_draws_another_towns_map(self):
+        def vehicle(place):
+            car = self.connect(self.near, user_properties=[("verge-position", str(place))])
+            car.subscribe("$near/10/road/v2x/+/0")
+            return car
+
+        far_map, signal_state = j2735.map_data(40, road(30_000)), j2735.spat(40)
+        self.connect(self.far).publish("road/v2x/mapem/0", far_map)
+        self.assertEqual(vehicle(road(30_000)).take(1)[0].payload, far_map)
+        here = vehicle(road(0))
+        controller = self.connect(self.near, user_properties=[("verge-position", str(road(0)))])
+        for send in self.hear, lambda it: controller.publish("road/v2x/spatem/0", it):
+            here.take(0)
+            send(signal_state)
+            self.site.until("it arrives", lambda: signal_state in [it.payload for it in here.take(0)])
+
+    def test_security_a_grants_area_confines_intersections_and_signs(self):
+        options = ["--config=node.toml", "--set=settings.issuers=desk", "--set=fleet.grants=enforce"]
+        (self.site.dir / "node.toml").write_text(Path(__file__).with_name("node.toml").read_text())
+        desk = Node(self.site, "desk", [*options, "--role=regional"])
+        self.addCleanup(desk.stop)
+        desk.wait_until_ready()
+        desk.ctl("grants", "set", "confined", "--area", f"{road(0)},3000")
+        unit = Node(self.site, "confined", [*options, "--position", str(road(0))], desk)
+        self.addCleanup(unit.stop)
+        self.wait_for_links([desk, unit])
+        client = self.connect(unit)
+        for place, is_granted in (road(500), True), (road(30_000), False):
+            for kind, payload in ("mapem", mapem(1, place)), ("ivim", ivim(place)):
+                code = client.publish(f"own/v2x/{kind}/a", payload, retain=True)
+                self.assertEqual(code != 0x87, is_granted, kind)
+        self.assertEqual(len(unit.api("/api/v1/sites")["items"]), 2)
+
+    def test_security_a_flood_leaves_other_publishers_their_share_of_the_air(self):
+        flood, other = self.connect(self.near), self.connect(self.near)
+        refused = self.count("sent", "over_rate")
+        for _ in range(150):
+            flood.publish("own/v2x/cam/a", b"flood", qos=0)
+        flood.publish("own/v2x/cam/a", b"flood")
+        for number in range(10):
+            other.publish("own/v2x/cam/a", bytes([number]))
+        heard = (it for it in iter(lambda: self.near.air.recv(2000), b"") if it != b"flood")
+        self.assertEqual([next(heard) for _ in range(10)], [bytes([it]) for it in range(10)])
+        self.assertGreater(self.count("sent", "over_rate"), refused)
+        # The other unit has sent them too. Its rate is whole again for the next test.
+        while self.far.air.recv(2000) != bytes([9]):
+            pass
+        time.sleep(0.5)
+
+    def test_a_node_that_reads_no_v2x_among_others_has_an_alarm(self):
+        node = Node(self.site, "blind", [], self.near)
+        self.addCleanup(node.stop)
+        self.site.until(
+            "it has one",
+            lambda: any(
+                it["node_id"] == "blind" and "no v2x.topics" in it["message"]
+                for it in self.near.api("/api/v1/alarms")["items"]
+            ),
+        )
+
     def test_security_what_is_dropped_is_counted_and_stops_nothing(self):
         cam, listener = Cam(road(0)).uper(), self.listener("road/v2x/cam/#")
         reasons = "other_sender", "too_large", "unknown_framing"

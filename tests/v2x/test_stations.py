@@ -267,3 +267,26 @@ class Stations(MeshTest):
             (self.site.dir / "authority.oer").write_bytes(authority.encoded)
             self.far.api("/api/v1/reload", {})
             self.assertEqual(accepted(), wanted)
+
+    def test_a_station_stays_known_when_another_authority_loses_trust(self):
+        other, station = Holder(self.root, **issues()), self.station()
+        (self.site.dir / "other.oer").write_bytes(other.encoded)
+        options = ["--config", "node.toml", "--set=signatures.authorities=authority.oer,other.oer"]
+        node = Node(self.site, "alone", options)
+        self.addCleanup(node.stop)
+        node.wait_until_ready()
+        sender = self.connect(node)
+        self.assertLess(sender.publish(self.topic("cam"), station.sign(Cam(road(0)), CAM)), 0x80)
+        (self.site.dir / "other.oer").write_bytes(Holder(self.root, **issues()).encoded)
+        node.api("/api/v1/reload", {})
+        by_digest = station.sign(Cam(road(0)), CAM, by_digest=True)
+        self.assertLess(sender.publish(self.topic("cam"), by_digest), 0x80)
+
+    def test_a_vehicle_whose_cams_are_refused_still_gets_its_warnings(self):
+        warning = self.station().sign(Denm(road(0)), DENM)
+        self.connect(self.near).publish(self.denms, warning)
+        car = self.connect(self.near)
+        car.subscribe(f"$near/0/{self.denms}")
+        stale = self.station().sign(Cam(road(0)), CAM, age_ms=60_000)
+        self.assertEqual(car.publish(self.topic("cam"), stale), NOT_AUTHORIZED)
+        self.assertEqual([it.payload for it in car.take(1)], [warning])

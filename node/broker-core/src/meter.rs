@@ -24,11 +24,19 @@ impl Bucket {
 
     /// Takes `count`, if there is as much.
     pub fn take(&mut self, count: u64, now: Millis) -> bool {
+        self.take_leaving(count, 0, now)
+    }
+
+    /// Takes `count`, if `reserve` is left after that.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_leaving(&mut self, count: u64, reserve: u64, now: Millis) -> bool {
         let elapsed = now.0.saturating_sub(self.at.0);
         self.at = self.at.max(now);
         let filled = self.left.saturating_add(elapsed.saturating_mul(self.per_sec));
         self.left = filled.min(self.size.saturating_mul(1_000));
-        match self.left.checked_sub(count.saturating_mul(1_000)) {
+        let left = self.left.checked_sub(count.saturating_mul(1_000));
+        match left.filter(|it| *it >= reserve.saturating_mul(1_000)) {
             Some(left) => {
                 self.left = left;
                 true

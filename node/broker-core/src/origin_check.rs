@@ -56,15 +56,18 @@ pub(crate) fn accepts_own(
 ) -> bool {
     let topic = message.topic.as_str();
     let at = || {
-        let v2x = Some(&shared.extensions.v2x).filter(|it| it.stores(topic, Subject::Warning))?;
-        let draft = v2x.draft_of(message, now).filter(|it| it.key.subject == Subject::Warning);
+        // A SPATEM states no place, so only its record is checked.
+        let v2x = Some(&shared.extensions.v2x).filter(|it| it.reads(topic))?;
+        let placed = [Subject::Warning, Subject::Map, Subject::Sign];
+        placed.iter().find(|it| v2x.stores(topic, **it))?;
+        let draft = v2x.draft_of(message, now).filter(|it| placed.contains(&it.key.subject));
         Some(draft?.area?.centre().degrees())
     };
     if !shared.grants.has_topic(from, topic) {
         return !refuses(shared, from, "it published", topic);
     }
     shared.grants.covers(from, at)
-        || !refuses(shared, from, "it raised a warning outside its area", topic)
+        || !refuses(shared, from, "it raised a warning or described a site outside its area", topic)
 }
 
 fn refuses(shared: &NodeShared, from: NodeKey, what: &str, topic: &str) -> bool {
@@ -91,8 +94,7 @@ pub(crate) fn accepts_record(shared: &NodeShared, from: NodeKey, record: &Record
     let mut areas = record.versions().filter_map(|it| it.area).chain(known);
     let mut topics = record.topics().chain(record.versions().map(|it| &it.message.topic));
     let is_granted = topics.all(|topic| grants.has_topic(from, topic))
-        && (record.key.subject != Subject::Warning
-            || areas.all(|area| grants.covers(from, || Some(area.centre().degrees()))));
+        && areas.all(|area| grants.covers(from, || Some(area.centre().degrees())));
     is_granted || tolerates(shared, from, message.id.node, &message.topic)
 }
 

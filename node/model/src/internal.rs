@@ -14,3 +14,6 @@ pub const RADIO_LISTENER: &str = "radio";
 
 /// The user property of what a radio has received, with that radio's name.
 pub const RADIO_PROPERTY: &str = "verge-radio";
+
+/// The user property by which a radio's client, and no other, learns who has published a message.
+pub const PUBLISHER_PROPERTY: &str = "verge-publisher";

@@ -33,6 +33,7 @@ pub(crate) struct Certificate<'a> {
 /// A certificate whose chain leads to a root, with the limits of that whole chain.
 #[derive(Debug)]
 pub(crate) struct Trusted {
+    pub(crate) issuer: Option<Signer>,
     pub(crate) hash: Digest,
     pub(crate) validity: Range<u64>,
     pub(crate) regions: Vec<Region>,
@@ -101,6 +102,7 @@ impl<'a> Certificate<'a> {
         let (curve, key, regions) = (key.curve, Key::of(&key)?, Vec::from_iter(region));
         let is_whole = issuer.is_some() || key.verifies(&signed, &curve.hash(&[]), &signature);
         is_whole.then(|| Trusted {
+            issuer,
             hash,
             validity,
             regions,

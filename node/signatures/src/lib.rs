@@ -50,12 +50,11 @@ impl Verifier {
         Self { trust, age_max, repeated_age_max, stations }
     }
 
-    /// Trusts other certificates from now on. If any has lost trust, stations must present theirs again.
+    /// Trusts other certificates from now on. The stations of an issuer that has lost trust are forgotten.
     pub fn set_trust(&self, next: Trust) {
-        let mut trust = self.trust.write();
-        if !trust.is_within(&next) {
-            self.stations.lock().clear();
-        }
+        let (mut trust, mut stations) = (self.trust.write(), self.stations.lock());
+        let lost = stations.iter().filter(|(_, it)| !trust.agrees_on(it, &next));
+        Vec::from_iter(lost.map(|(id, _)| *id)).iter().for_each(|id| _ = stations.pop(id));
         *trust = next;
     }
 

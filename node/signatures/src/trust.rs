@@ -63,9 +63,10 @@ impl Trust {
         self.0.iter().map(|(id, it)| (*id, it.validity.end))
     }
 
-    /// Whether another has each of these certificates, and so trusts every station that these do.
-    pub(crate) fn is_within(&self, other: &Self) -> bool {
-        self.0.iter().all(|(id, it)| other.0.get(id).is_some_and(|same| same.has_chain_of(it)))
+    /// Whether another trusts a station as these do.
+    pub(crate) fn agrees_on(&self, station: &Trusted, other: &Self) -> bool {
+        let issuers = station.issuer.and_then(|id| self.0.get(&id).zip(other.0.get(&id)));
+        issuers.is_some_and(|(own, same)| same.has_chain_of(own))
     }
 
     /// The certificate of a station, if one of these has issued it.

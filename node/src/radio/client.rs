@@ -1,5 +1,6 @@
 //! A radio's sockets, and its MQTT connection to the node.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UdpSocket, UnixStream};
 use tokio::time::{Instant, sleep, sleep_until};
 use verge_config::internal::Configuration;
-use verge_model::internal::RADIO_PROPERTY;
+use verge_model::internal::{PUBLISHER_PROPERTY, RADIO_PROPERTY};
 use verge_model::wire::POSITION;
 use verge_model::{ClientKey, LatLon, Millis, Now};
 use verge_mqtt_proto::{
@@ -25,6 +26,9 @@ use super::send::Sender;
 use crate::listener::inner::InnerListener;
 
 const RECONNECT_AFTER: Duration = Duration::from_secs(1);
+
+/// How soon a refused subscription is made again, since permissions may have changed.
+const RESUBSCRIBE_AFTER: Duration = Duration::from_secs(10);
 
 /// Most bytes that wait for the shard, beyond its socket. Further datagrams are dropped.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
@@ -62,6 +66,8 @@ pub(super) struct Client {
     index: usize,
     output: BytesMut,
     is_connected: bool,
+    /// The identifiers of the subscriptions that were refused.
+    refused: BTreeSet<u16>,
     /// The node's largest packet.
     packet_bytes_max: usize,
     ping_period: Option<Duration>,
@@ -93,6 +99,7 @@ impl Client {
             index,
             output: BytesMut::new(),
             is_connected: false,
+            refused: BTreeSet::new(),
             packet_bytes_max: usize::MAX,
             ping_period: None,
             unusable: 0,
@@ -125,7 +132,7 @@ impl Client {
     async fn serve(&mut self, listener: &InnerListener) -> Result<std::convert::Infallible, Ended> {
         let mut stream = self.connect(listener).await?;
         let ((mut reader, mut writer), mut input) = (stream.split(), BytesMut::new());
-        let mut pinged = Instant::now();
+        let (mut pinged, mut subscribed) = (Instant::now(), Instant::now());
         loop {
             let ping_at = pinged + self.ping_period.unwrap_or_default();
             tokio::select! {
@@ -146,6 +153,11 @@ impl Client {
                     written.is_err().then(|| self.output.clear());
                 }
                 () = readable(self.socket.as_ref(), self.next_read), if self.is_connected => self.receive(listener.now()),
+                () = async { sleep_until(subscribed + RESUBSCRIBE_AFTER).await }, if !self.refused.is_empty() => {
+                    subscribed = Instant::now();
+                    let refused = self.refused.clone();
+                    self.subscribe(|id| refused.contains(&id));
+                }
                 () = async { sleep_until(ping_at).await }, if self.ping_period.is_some() => {
                     pinged = Instant::now();
                     queue(&Packet::Pingreq, &mut self.output);
@@ -181,8 +193,8 @@ impl Client {
     }
 
     /// Subscribes to each filter once, with the place of its first entry as the identifier.
-    fn subscribe(&mut self) {
-        for (id, sender) in (1..).zip(&self.senders) {
+    fn subscribe(&mut self, is_due: impl Fn(u16) -> bool) {
+        for (id, sender) in (1..).zip(&self.senders).filter(|(id, _)| is_due(*id)) {
             let filter = sender.section.filter.as_str();
             let same = || self.senders.iter().filter(|it| it.section.filter == filter);
             if same().next().is_some_and(|first| !std::ptr::eq(first, sender)) {
@@ -222,13 +234,18 @@ impl Client {
             self.is_connected = true;
             self.counts().set(Trouble::Connection, None);
             self.counts().set(Trouble::Subscription, None);
-            self.subscribe();
-        } else if let Packet::Suback(suback) = &packet
-            && let Some(reason) = suback.reasons.iter().find(|it| it.is_error())
-        {
-            let filter = self.filter_of(suback.packet_id.get().into()).unwrap_or_default();
-            let cause = format!("its subscription to {filter:?} is refused: {}", reason.name());
-            self.counts().set(Trouble::Subscription, Some(cause));
+            self.refused.clear();
+            self.subscribe(|_| true);
+        } else if let Packet::Suback(suback) = &packet {
+            let id = suback.packet_id.get();
+            if let Some(reason) = suback.reasons.iter().find(|it| it.is_error()) {
+                let filter = self.filter_of(id.into()).unwrap_or_default();
+                let cause = format!("its subscription to {filter:?} is refused: {}", reason.name());
+                self.counts().set(Trouble::Subscription, Some(cause));
+                self.refused.insert(id);
+            } else if self.refused.remove(&id) && self.refused.is_empty() {
+                self.counts().set(Trouble::Subscription, None);
+            }
         } else if let Packet::Disconnect(disconnect) = &packet {
             return Err(Ended::Refused(disconnect.reason));
         }
@@ -242,12 +259,14 @@ impl Client {
             return;
         }
         let is_from_radio = user_properties.get(RADIO_PROPERTY).is_some();
+        let publisher = user_properties.get(PUBLISHER_PROPERTY).unwrap_or_default();
         for place in 0..self.senders.len() {
             let filter = Some(self.senders[place].section.filter.as_str());
             if !subscription_ids.iter().any(|id| self.filter_of(*id) == filter) {
                 continue;
             }
-            let sent = self.senders[place].send(publish.payload, is_from_radio, now.mono);
+            let sent =
+                self.senders[place].send(publish.payload, publisher, is_from_radio, now.mono);
             let to = self.senders[place].section.to;
             if matches!(sent, Ok(Sent::Done) | Err(_)) {
                 let cause = sent.as_ref().err().map(|it| format!("cannot send to {to}: {it}"));

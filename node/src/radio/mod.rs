@@ -12,6 +12,7 @@
 
 mod client;
 mod counts;
+mod rate;
 mod receive;
 mod send;
 

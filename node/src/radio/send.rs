@@ -3,17 +3,17 @@
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use verge_broker_core::meter::Bucket;
 use verge_config::internal::{SendFormat, SendSection, TxMode};
 use verge_model::Millis;
 
 use super::counts::Sent;
+use super::rate::SharedRate;
 
 /// One entry of `[[radios.send]]`.
 pub(super) struct Sender {
     pub(super) section: SendSection,
     socket: UdpSocket,
-    rate: Bucket,
+    rate: SharedRate,
 }
 
 impl Sender {
@@ -26,12 +26,13 @@ impl Sender {
         socket.set_nonblocking(true)?;
         // Nothing is read from it.
         socket2::SockRef::from(&socket).set_recv_buffer_size(0)?;
-        Ok(Self { rate: Bucket::new(section.rate_max.into(), 1, Millis(0)), section, socket })
+        Ok(Self { rate: SharedRate::new(section.rate_max.into()), section, socket })
     }
 
     pub(super) fn send(
         &mut self,
         payload: &[u8],
+        publisher: &str,
         is_from_radio: bool,
         now: Millis,
     ) -> io::Result<Sent> {
@@ -41,7 +42,7 @@ impl Sender {
         if payload.len() > self.section.payload_bytes_max {
             return Ok(Sent::TooLarge);
         }
-        if !self.rate.take(1, now) {
+        if !self.rate.take(publisher, now) {
             return Ok(Sent::OverRate);
         }
         let to = self.section.to;

@@ -131,7 +131,7 @@ pub enum Refusal {
     NotOwner,
     #[error("the topic of a warning has at most {TOPIC_BYTES_MAX} bytes")]
     LongTopic,
-    #[error("the warning is outside the area of this node's grant")]
+    #[error("its place is outside the area of this node's grant")]
     OutsideArea,
 }
 
@@ -147,6 +147,8 @@ pub struct Draft {
     pub(crate) concerned: Option<Circle>,
     pub(super) valid_until: Option<UnixMillis>,
     intersections: Vec<(u64, Point)>,
+    /// Of a SPATEM, the node that accepted its first MAPEM.
+    pub map_origin: Option<verge_model::NodeKey>,
     is_negation: bool,
     /// When it says that it was signed.
     signed_at: Option<u64>,
@@ -239,7 +241,7 @@ impl Warnings {
         relevance_default_m: u32,
         now: UnixMillis,
     ) -> Option<Draft> {
-        let (table, mut area) = (self.table.read(), decoded.extent());
+        let (table, mut area, mut map_origin) = (self.table.read(), decoded.extent(), None);
         let (key, rank, valid_until) = if let Some(it) = decoded.summary.warning {
             area = area.map(|area| area.widened(it.relevance_m.unwrap_or(relevance_default_m)));
             let time = decoded.stated_time.unwrap_or(it.detection_time);
@@ -254,7 +256,8 @@ impl Warnings {
         } else {
             let (site, subject) = (decoded.site.as_ref()?, Subject::of(decoded.summary.kind)?);
             let key;
-            (key, area) = sites::locate(&table, (namespace, subject), site, decoded);
+            sites::Located { key, area, map_origin } =
+                sites::locate(&table, (namespace, subject), site, decoded);
             let time = site.stamp.unwrap_or(0);
             (
                 key,
@@ -273,6 +276,7 @@ impl Warnings {
             content: site.map_or(0, |it| it.content),
             area,
             concerned: None,
+            map_origin,
             valid_until,
             intersections: mapped
                 .flat_map(|(it, at)| sites::names(it, decoded).map(|name| (name, at)))
@@ -301,13 +305,13 @@ impl Warnings {
         &self,
         draft: &Draft,
         publisher: &Publisher,
+        host: &dyn Host,
         now: UnixMillis,
     ) -> Result<(), Refusal> {
         let known = self.table.read().record(draft.id);
-        publisher
-            .authority(draft, known.as_deref(), now)
-            .map(drop)
-            .inspect_err(|_| self.note(Event::NotOwner))
+        let authority = publisher.authority(draft, known.as_deref(), now);
+        authority.inspect_err(|_| self.note(Event::NotOwner))?;
+        check_area(draft, known.as_deref(), host)
     }
 
     /// Merges a publication at this node. `None` if it is only delivered.
@@ -335,10 +339,7 @@ impl Warnings {
             self.note(Event::Unsigned);
             return Ok(None);
         }
-        let mut areas = draft.area.into_iter().chain(known.and_then(|it| it.current.area));
-        if is_warning && !areas.all(|area| host.may_warn(area)) {
-            return Err(Refusal::OutsideArea);
-        }
+        check_area(draft, known, host)?;
         let signed_at = draft.signed_at.filter(|_| publisher.signer.is_some());
         if let Some(known) = before.clone().filter(|_| draft.is_replay && signed_at.is_some()) {
             return Ok(Some(Change::none(id, known, Standing::Outdated)));
@@ -492,4 +493,10 @@ fn claim(version: &Version, known: Option<&Record>, now: UnixMillis) -> Option<C
     let first = Claim { since: now, by, until };
     (by != Authority::Anyone && now < until)
         .then(|| known.map_or(first, |it| it.claims.next(by, now, until)))
+}
+
+/// A node's grant must have the area of a version, and that of the one it replaces.
+fn check_area(draft: &Draft, known: Option<&Record>, host: &dyn Host) -> Result<(), Refusal> {
+    let mut areas = draft.area.into_iter().chain(known.and_then(|it| it.current.area));
+    if areas.all(|area| host.may_warn(area)) { Ok(()) } else { Err(Refusal::OutsideArea) }
 }

@@ -1,6 +1,6 @@
 //! Which record a MAPEM, SPATEM or IVIM belongs to, and whether it replaces the stored version.
 
-use verge_model::{Circle, Point, UnixMillis};
+use verge_model::{Circle, NodeKey, Point, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_v2x::{Decoded, Site};
 
@@ -35,22 +35,32 @@ fn cell_of(at: Point) -> [i32; 2] {
 impl Draft {
     /// Its publisher says where it is. A SPATEM far from its MAPEM is of another town's intersection.
     pub fn publish_at(&mut self, at: Point) {
-        let is_near = self.area.is_some_and(|it| it.widened(SENDER_WITHIN_M).holds(at));
-        if self.key.subject == Subject::Signal && !is_near {
+        if self.key.subject == Subject::Signal && !self.is_near(at) {
             self.key.number = hash(&(self.key.number, cell_of(at)));
             (self.id, self.area, self.concerned) = (self.key.id(), None, None);
         }
         self.area.get_or_insert(Circle::around(at, 0));
     }
+
+    pub(crate) fn is_near(&self, sender: Point) -> bool {
+        self.area.is_some_and(|it| it.widened(SENDER_WITHIN_M).holds(sender))
+    }
 }
 
-/// The key and the area of a site.
+/// Where a site belongs.
+pub(super) struct Located {
+    pub(super) key: Key,
+    pub(super) area: Option<Circle>,
+    /// Of a SPATEM, the node that accepted its first MAPEM.
+    pub(super) map_origin: Option<NodeKey>,
+}
+
 pub(super) fn locate(
     table: &Table,
     (namespace, subject): (Namespace, Subject),
     site: &Site,
     decoded: &Decoded,
-) -> (Key, Option<Circle>) {
+) -> Located {
     let key = |cell: Option<[i32; 2]>| Key {
         namespace: namespace.clone(),
         subject,
@@ -61,12 +71,13 @@ pub(super) fn locate(
             let [own, any] = names(*it, decoded).map(|name| table.maps_with(&namespace, name));
             place(own, true).or_else(|| place(any, false))
         }));
-        let area = places.iter().map(|at| Some(Circle::around(*at, 0))).fold(None, cover);
-        return (key(places.first().copied().map(cell_of)), area);
+        let area = places.iter().map(|(at, _)| Some(Circle::around(*at, 0))).fold(None, cover);
+        let (cell, map_origin) = places.first().map(|(at, origin)| (cell_of(*at), *origin)).unzip();
+        return Located { key: key(cell), area, map_origin };
     }
     let Some(at) = decoded.summary.position.map(Point::from).filter(|_| subject == Subject::Map)
     else {
-        return (key(None), decoded.extent());
+        return Located { key: key(None), area: decoded.extent(), map_origin: None };
     };
     // A corrected reference point can lie in the next cell.
     let [row, column] = cell_of(at);
@@ -75,14 +86,15 @@ pub(super) fn locate(
         let area = table.get(key.id()).and_then(|it| it.record.current.area);
         area.is_some_and(|it| it.widened(SAME_PLACE_M).holds(at))
     });
-    (known.unwrap_or_else(|| key(Some([row, column]))), decoded.extent())
+    let key = known.unwrap_or_else(|| key(Some([row, column])));
+    Located { key, area: decoded.extent(), map_origin: None }
 }
 
-/// By the latest MAPEM, and by a signed one if there is any. `None` if several senders disagree.
+/// The place and the origin of the latest MAPEM, a signed one if there is any. `None` if several senders disagree.
 fn place<'a>(
     mut maps: impl Iterator<Item = (Point, &'a Version)> + Clone,
     of_one_station: bool,
-) -> Option<Point> {
+) -> Option<(Point, NodeKey)> {
     let is_signed = |it: &Version| it.authority != Authority::Anyone;
     let (at, latest) = maps.clone().max_by_key(|(_, it)| (is_signed(it), it.rank))?;
     let sender = |it: &'a Version| (&it.message.publisher, &it.message.topic);
@@ -91,7 +103,7 @@ fn place<'a>(
             || Circle::around(at, SAME_PLACE_M).holds(other)
             || of_one_station && sender(it) == sender(latest)
     };
-    maps.all(yields).then_some(at)
+    maps.all(yields).then_some((at, latest.message.id.node))
 }
 
 /// Whether the stored version stands for its repetition: until half of its time has passed.

@@ -3,6 +3,7 @@
 //! A message counts as published at its position, and a CAM also locates its publisher. A DENM
 //! becomes a [warning](crate), and gets its area as user properties, which every node routes by.
 
+mod lags;
 mod radios;
 mod signed;
 
@@ -289,6 +290,17 @@ impl Reading {
         if !self.is_warning() {
             (self.area, self.position) = (Some(Circle::around(at, 0)), Some(at));
             self.draft.iter_mut().for_each(|it| it.publish_at(at));
+        }
+    }
+
+    pub fn is_signal(&self) -> bool {
+        self.kind == Some(Kind::Spatem) && !self.is_of_tile && self.draft.is_some()
+    }
+
+    /// The sender of a SPATEM is known to be there, and says nothing. Near its MAPEM, nothing changes.
+    pub fn hear_from(&mut self, at: Point) {
+        if self.draft.as_ref().is_some_and(|it| !it.is_near(at)) {
+            self.publish_at(at);
         }
     }
 

@@ -116,6 +116,9 @@ pub struct Status {
     /// Whether units are leaves. `null` without a mesh, and from earlier releases.
     #[serde(default)]
     pub topology: Option<TopologyStatus>,
+    /// Whether it has `v2x.topics`; `null` if it serves no clients.
+    #[serde(default)]
+    pub reads_v2x: Option<bool>,
     /// What is wrong.
     pub alarms: Vec<Alarm>,
 }
@@ -237,6 +240,7 @@ impl Fleet {
             link_backlogs: Vec::new(),
             backhaul_month_bytes: self.backhaul.lock().count(),
             topology: None,
+            reads_v2x: None,
             alarms,
         }
     }

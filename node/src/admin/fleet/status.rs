@@ -1,6 +1,6 @@
 //! The state of every node, seen from one: status, alarms, logs, and targets for Prometheus.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use axum::extract::{Query, State};
@@ -119,6 +119,7 @@ impl Admin {
         }
         let mut own = of.status(&self.listeners.expiries(), raised);
         (own.backlog, own.memory_max_bytes) = (backlog, self.shared.memory.bytes_max());
+        own.reads_v2x = Some(!self.shared.extensions.v2x.decoded_topics().is_empty());
         own
     }
 
@@ -161,6 +162,7 @@ impl Admin {
             own.alarms.push(Alarm::new("unreachable", format!("{node_id} are missing: {reason}")));
         }
         answers.insert(self.node.node_id.clone(), own);
+        note_unread_v2x(&mesh.members(), &mut answers);
         let mut errors: BTreeMap<_, _> =
             unanswered.into_iter().map(|it| (it.node_id, it.reason)).collect();
         let node = |member: &MemberView| {
@@ -199,6 +201,22 @@ impl Admin {
             }
         };
         Ok(mesh.members().into_iter().map(node).collect())
+    }
+}
+
+/// Raises an alarm at each node that reads no V2X messages, in a region where others do.
+fn note_unread_v2x(members: &[&MemberView], answers: &mut BTreeMap<String, Status>) {
+    let reads =
+        |it: &&&MemberView| answers.get(&it.node_id).is_some_and(|it| it.reads_v2x == Some(true));
+    let regions = BTreeSet::from_iter(members.iter().filter(reads).map(|it| &it.region));
+    for member in members.iter().filter(|it| regions.contains(&it.region)) {
+        if let Some(it) = answers.get_mut(&member.node_id).filter(|it| it.reads_v2x == Some(false))
+        {
+            it.alarms.push(Alarm::new(
+                "position",
+                "it has no v2x.topics, unlike others of its region, so the warnings that it accepts or passes on reach no $near subscriber",
+            ));
+        }
     }
 }
 

@@ -117,7 +117,11 @@ impl Fanout {
 
 impl Shard {
     /// Puts a plan's deliveries where they belong: into this shard's sessions, or into the mail.
-    pub(in crate::shard) fn hand_out(&mut self, deliveries: Deliveries, now: Now) {
+    pub(in crate::shard) fn hand_out(&mut self, mut deliveries: Deliveries, now: Now) {
+        if !self.shared.extensions.v2x.radios().is_empty() {
+            let own = self.config.index;
+            deliveries.retain_mut(|(at, it)| *at != own || super::radios::screen(self, it, now));
+        }
         let mut left = self.part_of(deliveries.len());
         for (shard, delivery) in deliveries {
             if shard == self.config.index {
@@ -131,7 +135,7 @@ impl Shard {
     /// Takes on debts that another shard planned.
     pub(in crate::shard) fn take_mailed(&mut self, mut deliveries: Vec<Delivery>, now: Now) {
         if !self.shared.extensions.v2x.radios().is_empty() {
-            super::radios::drop_late(self, &mut deliveries, now);
+            deliveries.retain_mut(|it| super::radios::screen(self, it, now));
         }
         let mut left = self.part_of(deliveries.len());
         let mut last = std::ptr::null();

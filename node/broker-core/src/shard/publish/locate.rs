@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use verge_model::{ClientId, Now};
+use verge_model::{Circle, ClientId, Now, Point};
 use verge_mqtt_proto::InboundPublish;
 use verge_v2x::Verdict;
 use verge_warnings::accept::{Privilege, Publisher};
@@ -44,11 +44,53 @@ impl Shard {
         {
             self.positions.set(id, at);
             self.moved(id, now);
+        } else if let Some(at) =
+            reading.is_signal().then(|| self.controller(id, &reading)).flatten()
+        {
+            reading.hear_from(at);
         }
         let author = self.authors.of(self.sessions.get(&no)?);
         let area = || reading.area.or_else(|| self.positions.of_publish(id, publish));
         let topic = self.planner.topic(topic, author, area);
         Some((reading, topic))
+    }
+
+    /// Where the sender of a SPATEM is, if that counts against its MAPEM. A unit has other nodes' MAPEMs beyond its
+    /// range only for clients that are there, and those may be another town's.
+    fn controller(&self, id: ConnId, signal: &Reading) -> Option<Point> {
+        let (places, at) = (&self.shared.places, self.positions.of(id));
+        if self.conns.get(&id)?.is_radio() {
+            return signal.area.and(places.own_position());
+        } else if signal.draft.as_ref()?.map_origin == Some(self.shared.node) {
+            return None;
+        }
+        let place = signal.area.or(at.map(|it| Circle::around(it, 0)))?;
+        let range = places.own_range().filter(|it| !it.touches(&place))?;
+        Some(at.unwrap_or(range.centre()))
+    }
+
+    /// A client whose message is refused for its signature still gets the warnings around it.
+    #[cold]
+    pub(super) fn follow_refused(
+        &mut self,
+        id: ConnId,
+        topic: &str,
+        publish: &InboundPublish<'_>,
+        now: Now,
+    ) {
+        if !self.positions.followed.contains_key(&id)
+            || self.conns.get(&id).is_none_or(|it| it.is_radio())
+        {
+            return;
+        }
+        let properties = publish.properties.as_deref();
+        if !properties.is_some_and(|it| self.positions.note(id, &it.user_properties)) {
+            let v2x = Some(&self.shared.extensions.v2x).filter(|it| it.reads(topic));
+            let reading = v2x.and_then(|it| it.read(topic, publish.payload, "", now.wall));
+            let Some(at) = reading.and_then(|it| it.own_position()) else { return };
+            self.positions.set(id, at);
+        }
+        self.moved(id, now);
     }
 
     pub(super) fn publisher(

@@ -211,7 +211,12 @@ impl Shard {
         }
         let verdict = match admitted {
             Ok(admitted) => admitted.verdict(),
-            Err(cause) => return refusal::answer(self, via, publish, name, cause, now),
+            Err(cause) => {
+                if matches!(cause, Refusal::Unsigned(_)) {
+                    self.follow_refused(via.conn, name, publish, now);
+                }
+                return refusal::answer(self, via, publish, name, cause, now);
+            }
         };
         let mut reading = None;
         if publish.properties.is_some() || self.shared.extensions.v2x.is_on() {
@@ -247,8 +252,9 @@ impl Shard {
         let mut served = None;
         let has_rules = topic.interest != Interest::None;
         // A message that rules read, or that may have to wait for a back end, needs a copy.
-        // So does one that a member of a group may have to pass on.
-        let needs_copy = counted
+        // So does one that a member of a group may have to pass on, or that a radio may get.
+        let is_watched = counted || !self.shared.extensions.v2x.radios().is_empty();
+        let needs_copy = is_watched
             || has_rules
             || self.authz.is_active()
                 && (self.authz.has_remote()
@@ -261,7 +267,7 @@ impl Shard {
             served = Some(self.config.index);
         }
         if publish.qos != QoS::AtMostOnce
-            && !counted
+            && !is_watched
             && named.is_none()
             && self.is_passing(via.conn, no, &topic, publish)
         {
@@ -298,6 +304,7 @@ impl Shard {
                 && let Err(cause) = self.shared.warnings().permits(
                     draft,
                     &self.publisher(via.conn, &message.publisher, verdict),
+                    &*self.shared,
                     now.wall,
                 )
             {
