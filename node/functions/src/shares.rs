@@ -66,7 +66,7 @@ impl Shares {
         let fits = !is_reserve
             || (used(by.client) == 0 || used(by.client) + bytes <= SENDER_BYTES_MAX)
                 && own + bytes <= of_principal.max(SENDER_BYTES_MAX)
-                && (used(by.realm) + bytes <= of_realm || own == 0 && bytes <= SENDER_BYTES_MAX)
+                && used(by.realm) + bytes <= of_realm
                 && bytes <= free;
         old.inspect(|it| self.add(*it));
         fits.then_some(Charge { owner: Some(by), bytes, is_reserve })
@@ -118,7 +118,7 @@ mod tests {
             flood(&|it| format!("a\0car-{it}\u{1f}north")),
             flood(&|_| "a\0car\u{1f}south".into()),
         ];
-        assert_eq!(stored, [1_024, 4, 124, 96, 4]);
+        assert_eq!(stored, [1_024, 4, 124, 384, 4]);
         all.into_iter().for_each(|it| shares.remove(it));
         assert_eq!((shares.bytes(), shares.used.len()), (0, 0));
     }
