@@ -12,6 +12,7 @@ import { imitationSuite } from './suites/imitation.js';
 import { overviewSuite } from './suites/overview.js';
 import { queuesSuite } from './suites/queues.js';
 import { thingsSuite } from './suites/things.js';
+import { unitsSuite } from './suites/units.js';
 import { usabilitySuite } from './suites/usability.js';
 import { startBrowser, stopBrowser } from './support/browser.js';
 import { startMesh, stopMesh } from './support/mesh.js';
@@ -32,4 +33,5 @@ describe('dashboard', () => {
   // These add members to the mesh, so they come last.
   describe('fleet', fleetSuite);
   describe('files', filesSuite);
+  describe('units', { concurrency: 3 }, unitsSuite);
 });

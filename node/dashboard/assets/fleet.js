@@ -35,6 +35,29 @@ export function watchAlarms(signal, show) {
 }
 
 /**
+ * The members, and after them the units that the mesh owns and misses.
+ * @param {MeshNode[]} members
+ * @param {Map<string, FleetNode> | undefined} fleet
+ */
+export function withMissing(members, fleet) {
+  const known = new Set(members.map((it) => it.node_id));
+  const missing = [...(fleet?.values() ?? [])].filter(
+    (it) => !known.has(it.node_id) && (it.unit?.state === 'down' || it.unit?.state === 'enrolled'),
+  );
+  return [...members, ...missing.map(missingNode)];
+}
+
+/**
+ * What stands for a unit that is no member.
+ * @param {Pick<FleetNode, 'node_id' | 'error'> & Partial<FleetNode>} unit
+ * @returns {MeshNode}
+ */
+export function missingNode({ node_id, role = null, region = null, error }) {
+  const unknown = { position: null, draining: false, status: null };
+  return { node_id, role, region, error, state: 'down', isMissing: true, ...unknown };
+}
+
+/**
  * @param {FleetNode | undefined} node
  * @returns {Alarm[]}
  */

@@ -120,6 +120,7 @@ export function healthOf(node) {
  * @param {Set<string>} absent Nodes that are not alive: they explain the broken links to them.
  */
 export function problemsOf(node, absent) {
+  if (node.isMissing && node.error) return [`This unit is no member: ${node.error}`];
   if (node.state === 'down') return ['The mesh has lost contact with this node.'];
   if (node.state === 'left') return ['This node was stopped.'];
   const broken = node.status?.links.filter((it) => it.state === 'down' && !absent.has(it.peer));

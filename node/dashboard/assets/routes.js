@@ -1,5 +1,6 @@
 // The pages, by the first part of the hash.
 
+import { alarmsPage } from './pages/alarms.js';
 import { auditPage } from './pages/audit.js';
 import { bansPage } from './pages/bans.js';
 import { clientPage } from './pages/client.js';
@@ -53,6 +54,7 @@ export const ROUTES = {
     { path: '', title: 'Overview', icon: 'map', show: overviewPage },
     { path: 'nodes', title: 'Nodes', icon: 'server', show: nodesPage },
     { path: 'node', title: 'Node', parent: 'nodes', show: nodePage },
+    { path: 'alarms', title: 'Alarm history', icon: 'bell', show: alarmsPage },
     { path: 'handovers', title: 'Handovers', icon: 'swap', show: handoversPage },
     { path: 'enrolment', title: 'Enrolment', icon: 'key', show: enrolmentPage },
     {

@@ -79,6 +79,7 @@
  * @property {boolean} draining
  * @property {string | null} error
  * @property {Status | null} status
+ * @property {boolean} [isMissing] The mesh owns it, and it is no member.
  */
 
 /** @typedef {{ at_ms: number, node_id: string, nodes: MeshNode[] }} Overview */

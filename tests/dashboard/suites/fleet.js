@@ -128,7 +128,7 @@ export function fleetSuite() {
 
     await button(page, 'Make join token').click();
     await field(page, 'Node name').fill('rsu-17');
-    await shows(page.locator('dialog'), 'This name has a grant');
+    await shows(page.locator('dialog'), 'This name is in use. Nothing changes until the token');
     assert.equal(await field(page, 'May publish on').inputValue(), `road/#\n${HOSTILE}`);
     await confirm(page, 'Cancel');
     await button(tokens, 'Delete').click();

@@ -112,7 +112,7 @@ export function overviewSuite() {
     await link(page, 'rsu-west').click();
     await shows(card(page, 'Details'), mesh.west.mqtt.replace('mqtt', 'tcp'), '48.14000, 11.50000');
     await shows(rowWith(card(page, 'Peers'), 'regional-1'), /up [\d.,]+ ms/);
-    assert.equal(await button(page, 'Drain').count(), 0);
+    assert.equal(await button(page, 'Drain').count(), 1);
     const status = await api(mesh.west, 'GET', 'status');
     await shows(card(page, 'Status'), status.version, status.config_hash);
     await shows(card(page, 'Log, latest first'), 'INFO');

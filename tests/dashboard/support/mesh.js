@@ -140,8 +140,8 @@ export async function startNode(id, { role = 'rsu', position, seed, token, admin
   );
   const args = ['run', '--config', `${id}.toml`, ...(seed ? ['--join', seed] : [])];
   if (token) {
-    writeFileSync(join(dir, 'token'), token, { mode: 0o600 });
-    args.push('--join-token-file', 'token');
+    writeFileSync(join(dir, `${id}.token`), token, { mode: 0o600 });
+    args.push('--join-token-file', `${id}.token`);
   }
   // The development CA, which records enrolments, is in the home folder.
   const options = { cwd: dir, env: { ...process.env, HOME: dir } };

@@ -1,5 +1,4 @@
-// What a node holds for others. `/api/v1/drain` answers only for the node that serves the page, so
-// the parts come from the metrics, which any node gives.
+// What a node holds for others. The parts come from the metrics, which a node of any release gives.
 
 import { h } from '../dom.js';
 import { count } from '../format.js';
@@ -30,6 +29,16 @@ export function heldFacts(metrics, peers) {
     ...Object.fromEntries(parts.map((it) => [label(it.name), count(it.value)])),
     'Waits for': links.length > 0 ? [...links, more > 0 && `and ${count(more)} more`] : undefined,
   });
+}
+
+/**
+ * The parts of a unit's record, one a line, or `null` if it holds nothing.
+ * @param {Record<string, number>} holds
+ */
+export function holdings(holds) {
+  const parts = Object.entries(holds).filter(([, value]) => value > 0);
+  if (parts.length === 0) return null;
+  return parts.map(([part, value]) => h('div', {}, `${label(part)}: ${count(value)}`));
 }
 
 /** @param {string} part */

@@ -2,10 +2,11 @@
 
 import { call, get, getAll, getMetrics, may } from '../api.js';
 import { fill, h, patch } from '../dom.js';
-import { alarmsOf, troublesOf, watchFleet } from '../fleet.js';
+import { alarmsOf, troublesOf, watchFleet, withMissing } from '../fleet.js';
 import { NONE, dateTime, millis, nodeRole, position } from '../format.js';
-import { nodeLink } from '../links.js';
+import { href, nodeLink } from '../links.js';
 import { absentOf, healthOf, refreshMesh, watchMesh } from '../mesh.js';
+import { askAllNow } from '../pace.js';
 import { poll } from '../poll.js';
 import { trafficCharts } from '../ui/chart.js';
 import { changeDialog } from '../ui/dialog.js';
@@ -14,10 +15,12 @@ import { statusFacts } from '../ui/node-status.js';
 import { trafficStats } from '../ui/stats.js';
 import { localTable, numberColumn } from '../ui/table.js';
 import { badge, card, code, empty, errorSlot, facts, heading, notice } from '../ui/widgets.js';
-import { heldFacts } from './node-held.js';
+import { heldFacts, holdings } from './node-held.js';
 import { logCard } from './node-log.js';
+import { askRetire } from './retirement.js';
 
-/** @import { Alarm } from '../fleet-types.js' */
+/** @import { FleetNode, Unit } from '../fleet-types.js' */
+/** @import { Mesh } from '../mesh.js' */
 /** @import { Member, MeshNode, NodeInfo, Page } from '../types.js' */
 /** @import { TableSpec } from '../ui/table.js' */
 
@@ -52,40 +55,69 @@ export function nodePage({ root, params, signal }) {
   const peersCard = card('Peers', [errors.element, peers.element]);
   const [held, heldErrors] = [h('div'), errorSlot(signal)];
   const heldCard = card('Held for others', [heldErrors.element, held]);
+  const log = may('operator') && logCard(id, signal);
   const drain = button('Drain', () => askDrain(id), 'danger');
   const resume = button('Accept clients', () => askResume(id));
+  const retire = button('Retire', () => askRetire(id, unitState(), showRetired), 'danger');
+  /** @type {Mesh | undefined} */
+  let mesh;
+  /** @type {Map<string, FleetNode> | undefined} */
+  let fleet;
   /** @type {MeshNode | undefined} */
   let node;
   /** @type {NodeInfo | undefined} */
   let info;
   /** @type {Member[]} */
   let others = [];
-  /** @type {Alarm[]} */
-  let alarms = [];
-  /** @type {Set<string>} */
-  let absent = new Set();
 
-  function showProblems() {
-    if (!node) return;
-    const tone = healthOf(node).tone === 'bad' ? 'bad' : 'warn';
+  /** A leaf has no records, and passes the retirement on to an issuer. */
+  function unitState() {
+    return fleet?.get(id)?.unit?.state ?? (node?.state === 'alive' ? 'active' : 'down');
+  }
+
+  /** A retired unit has no page, only its record. */
+  function showRetired() {
+    askAllNow();
+    location.hash = href('enrolment', { search: id });
+  }
+
+  function render() {
+    if (!mesh) return;
+    node = withMissing(mesh.nodes, fleet).find((it) => it.node_id === id);
+    stats.hidden = charts.element.hidden = peersCard.hidden = heldCard.hidden = !node?.status;
+    if (log) log.hidden = Boolean(node?.isMissing);
+    const mayDrain = may('operator') && node?.state === 'alive' && node.role !== 'cloud';
+    drain.hidden = !mayDrain || Boolean(node?.draining);
+    resume.hidden = !mayDrain || !node?.draining;
+    retire.hidden = !may('administrator') || !node || id === mesh.self;
+    if (!node) {
+      patch(state);
+      // The fleet can know of a new member before the overview does.
+      const isUnknown = fleet && !fleet.has(id);
+      return patch(problems, isUnknown && notice('bad', 'The mesh has no node of this name.'));
+    }
+    const { tone, label } = healthOf(node);
+    const troubles = troublesOf(node, absentOf(mesh.nodes), alarmsOf(fleet?.get(id)));
+    patch(state, badge(tone, label));
     patch(
       problems,
-      troublesOf(node, absent, alarms).map((line) => notice(tone, line)),
+      troubles.map((line) => notice(tone === 'bad' ? 'bad' : 'warn', line)),
     );
+    patch(about, details(node, info, fleet?.get(id)?.unit));
   }
 
   // The node's own status lacks its clock offset, and the alarm about that.
   const status = h('div', {}, empty('Loading…'));
-  const fleetErrors = watchFleet(signal, (fleet) => {
-    alarms = alarmsOf(fleet.get(id));
+  const fleetErrors = watchFleet(signal, (answer) => {
+    fleet = answer;
     patch(status, statusFacts(fleet.get(id)));
-    showProblems();
+    render();
   });
 
-  drain.hidden = resume.hidden = true;
+  drain.hidden = resume.hidden = retire.hidden = true;
   fill(
     root,
-    heading([h('bdi', {}, id), state], null, drain, resume),
+    heading([h('bdi', {}, id), state], null, drain, resume, retire),
     problems,
     stats,
     charts.element,
@@ -96,7 +128,7 @@ export function nodePage({ root, params, signal }) {
       card('Details', about),
       heldCard,
     ),
-    may('operator') && logCard(id, signal),
+    log,
     peersCard,
   );
 
@@ -109,7 +141,7 @@ export function nodePage({ root, params, signal }) {
         getAll('members', signal, { node: id }),
       ]);
       info = answer;
-      if (node) patch(about, details(node, info));
+      render();
       others = members.filter((it) => !it.is_self);
       peers.show(others);
     });
@@ -120,22 +152,12 @@ export function nodePage({ root, params, signal }) {
 
   watchMesh(
     signal,
-    (mesh) => {
+    (latest) => {
       const hadStatus = Boolean(node?.status);
-      node = mesh.nodes.find((it) => it.node_id === id);
+      mesh = latest;
+      render();
+      if (!node?.status) return;
       const history = mesh.nodeHistory.get(id) ?? [];
-      stats.hidden = charts.element.hidden = peersCard.hidden = heldCard.hidden = !node?.status;
-      if (!node) return patch(problems, notice('bad', 'The mesh has no node of this name.'));
-      const { tone, label } = healthOf(node);
-      absent = absentOf(mesh.nodes);
-      patch(state, badge(tone, label));
-      showProblems();
-      patch(about, details(node, info));
-      // The API drains only the node that it belongs to.
-      const mayDrain = may('operator') && id === mesh.self;
-      drain.hidden = !mayDrain || node.draining;
-      resume.hidden = !mayDrain || !node.draining;
-      if (!node.status) return;
       patch(stats, trafficStats(history[history.length - 1], id));
       charts.show(history);
       if (!hadStatus) reload();
@@ -147,12 +169,19 @@ export function nodePage({ root, params, signal }) {
 /**
  * @param {MeshNode} node
  * @param {NodeInfo | undefined} info
+ * @param {Unit | null | undefined} unit
  */
-function details(node, info) {
+function details(node, info, unit) {
+  // Of a node that answers, the other cards know more than its record.
+  const record = node.status ? undefined : unit;
   return facts({
     Role: nodeRole(node.role),
     Region: node.region ?? NONE,
     Position: position(node.position),
+    Enrolled: unit?.enrolled_at ? dateTime(unit.enrolled_at) : undefined,
+    'Last contact': record?.last_contact ? dateTime(record.last_contact) : undefined,
+    Holds: (record && holdings(record.holds)) ?? undefined,
+    'Certificate authority': record?.ca ? code(record.ca) : undefined,
     Started: info && dateTime(info.started_at),
     Shards: info?.shards,
     Listeners: info?.listeners.map((url) => h('div', {}, code(url))),
@@ -187,7 +216,7 @@ function askDrain(id) {
     ),
     verb: 'Drain',
     isDestructive: true,
-    change: () => call('POST', 'drain', { query: { stay: true } }),
+    change: () => call('POST', 'drain', { query: { node: id, stay: true } }),
     done: 'The node is draining.',
     after: refreshMesh,
   });
@@ -199,7 +228,7 @@ function askResume(id) {
     title: `Return ${id} to service?`,
     body: h('p', {}, 'It takes new clients again. Those that have moved stay where they are.'),
     verb: 'Accept clients',
-    change: () => call('DELETE', 'drain'),
+    change: () => call('DELETE', 'drain', { query: { node: id } }),
     done: 'The node accepts clients.',
     after: refreshMesh,
   });

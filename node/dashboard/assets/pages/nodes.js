@@ -40,7 +40,7 @@ export function nodesPage({ root, params, signal }) {
   });
   fill(
     root,
-    heading('Nodes', 'Every member of the mesh, as this node sees it.', views),
+    heading('Nodes', 'Every member of the mesh as this node sees it, and missing units.', views),
     errors,
     h(
       'section',

@@ -2,7 +2,7 @@
 
 import { get } from '../api.js';
 import { fill, h, patch } from '../dom.js';
-import { troublesOf, watchAlarms } from '../fleet.js';
+import { missingNode, troublesOf, watchAlarms } from '../fleet.js';
 import { clock, count, millis, plural } from '../format.js';
 import { clientLink, href, nodeLink } from '../links.js';
 import { meshMap } from '../map/map.js';
@@ -117,11 +117,15 @@ function problemItems({ nodes }, alarms) {
   const raised = Map.groupBy(alarms, (it) => it.node_id);
   const absent = absentOf(nodes);
   const rank = (/** @type {string} */ tone) => ['bad', 'warn', 'good', 'muted'].indexOf(tone);
-  const unwell = nodes
+  const members = new Set(nodes.map((it) => it.node_id));
+  const missing = alarms
+    .filter((it) => it.alarm === 'unreachable' && !members.has(it.node_id))
+    .map((it) => missingNode({ node_id: it.node_id, error: it.message }));
+  const unwell = [...nodes, ...missing]
     .map((node) => {
       const own = raised.get(node.node_id) ?? [];
       const health = own.length > 0 && healthOf(node).tone === 'good' ? ALARMED : healthOf(node);
-      const isDownUnit = node.role === 'rsu' && node.state === 'down';
+      const isDownUnit = node.isMissing || (node.role === 'rsu' && node.state === 'down');
       return { id: node.node_id, ...health, isDownUnit, lines: troublesOf(node, absent, own) };
     })
     .filter((it) => it.lines.length > 0)

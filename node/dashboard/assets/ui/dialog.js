@@ -60,11 +60,13 @@ export function showDialog(title, ...body) {
  * @param {Child} spec.body
  * @param {string} spec.verb The label of the button.
  * @param {boolean} [spec.isDestructive]
+ * @param {Child} [spec.alternative] Stands before the buttons.
  * @param {(closed: AbortSignal) => Promise<{ warning?: string }>} spec.change
  * @param {string} spec.done What to say afterwards.
  * @param {() => unknown} [spec.after]
  */
-export function changeDialog({ title, body, verb, isDestructive, change, done, after }) {
+export function changeDialog(spec) {
+  const { title, body, verb, isDestructive, alternative, change, done, after } = spec;
   open(title, (close, closed) => {
     async function submit() {
       const { warning } = await change(closed);
@@ -73,7 +75,7 @@ export function changeDialog({ title, body, verb, isDestructive, change, done, a
       after?.();
     }
     const confirm = submitButton(verb, isDestructive ? 'destructive' : 'primary');
-    return form(submit, body, h('footer', {}, button('Cancel', close), confirm));
+    return form(submit, body, h('footer', {}, alternative, button('Cancel', close), confirm));
   });
 }
 

@@ -7,7 +7,7 @@ import { numberColumn } from './table.js';
 import { badge, code, empty, facts } from './widgets.js';
 
 /** @import { Child } from '../dom.js' */
-/** @import { FleetNode, NodeStatus } from '../fleet-types.js' */
+/** @import { FleetNode, NodeStatus, Program } from '../fleet-types.js' */
 /** @import { NodeRow } from './node-table.js' */
 /** @import { Column } from './table.js' */
 
@@ -18,6 +18,17 @@ const CONFIG_TONES = /** @type {const} */ ({
   failed: 'bad',
   local: 'muted',
 });
+
+const PROGRAM_TONES = /** @type {const} */ ({
+  current: 'good',
+  waiting: 'info',
+  fetching: 'info',
+  restarting: 'info',
+  failed: 'bad',
+  off: 'muted',
+});
+/** Of a hash, enough to tell programs apart. */
+const HASH_CHARS = 16;
 
 /** @type {Column<NodeRow>[]} */
 export const STATUS_COLUMNS = [
@@ -45,14 +56,27 @@ export function statusFacts(node) {
   const expiry = status.certificate_expires_at;
   return facts({
     Version: status.version,
+    ...(status.program && programFacts(status.program)),
     'Configuration hash': hash(status),
     Revision: revision(status),
     'Certificate expires': expiry ? `${dateTime(expiry)} (${validity(status)})` : NONE,
+    'Certificate authority': status.ca ? code(status.ca) : undefined,
     'Clock offset': offset(node.clock_offset_ms),
     CPU: `${cpu(status)} of one core`,
     Memory: share(status.memory_bytes, status.memory_max_bytes),
     'Disk free': share(status.disk_free_bytes, status.disk_size_bytes),
   });
+}
+
+/** @param {Program} program */
+function programFacts({ commit, features, architecture, sha256, state }) {
+  return {
+    Commit: commit ? code(commit) : NONE,
+    Features: features.join(', ') || NONE,
+    Architecture: architecture,
+    Program: sha256 ? [code(sha256.slice(0, HASH_CHARS)), ', from the mesh'] : 'as installed',
+    'Program update': badge(PROGRAM_TONES[state] ?? 'muted', state),
+  };
 }
 
 /**

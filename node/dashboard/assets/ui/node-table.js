@@ -1,6 +1,6 @@
 // The table of nodes.
 
-import { alarmsOf } from '../fleet.js';
+import { alarmsOf, withMissing } from '../fleet.js';
 import { NONE, nodeRole, rate } from '../format.js';
 import { nodeLink } from '../links.js';
 import { healthOf } from '../mesh.js';
@@ -65,7 +65,7 @@ export function nodeTable(size, kind) {
    */
   function show({ nodes, nodeHistory }, filter, fleet) {
     const wanted = filter.trim().toLowerCase();
-    const rows = nodes.map((node) => ({
+    const rows = withMissing(nodes, fleet).map((node) => ({
       ...node,
       now: node.status ? nodeHistory.get(node.node_id)?.at(-1) : undefined,
       fleet: fleet?.get(node.node_id),
@@ -88,6 +88,7 @@ function wordsOf(row) {
     nodeRole(row.role),
     row.region,
     status?.version,
+    status?.program?.commit,
     status?.config_hash,
     status?.config_state,
     ...alarmsOf(row.fleet).map((it) => `${it.alarm} alarm`),
