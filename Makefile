@@ -281,6 +281,10 @@ bench-files: build ## Files for updates: bytes over the backhaul, the rate besid
 	@deploy/unpack-servers.sh $(TARGET) nginx
 	tests/interop/files_bench.py $(BIN)/verge $(TARGET)/servers/bin/nginx
 
+.PHONY: bench-programs
+bench-programs: build ## A program of 30 MB for 100 units: the time, and the bytes on each backhaul. It takes 6 GB of disk.
+	$(TEST) --test processes operate::programs::bench -- --ignored --nocapture
+
 bench-lake: build ## A table aged by 30 simulated days of commits, beside a new one: the cost of a commit and of a query.
 	$(TEST) --lib upkeep::bench -- --ignored --nocapture
 

@@ -247,6 +247,9 @@ impl Node {
         let trusted = (Arc::clone(&security.issuers), Arc::clone(&shared.grants));
         let fleet =
             Fleet::open_with(managed, &config, trusted, &stored_settings).map_err(of_fleet)?;
+        if let Some(check) = live.as_ref().and_then(|it| it.revocation()) {
+            check.keep(&fleet.revocation_lists());
+        }
         let exporter =
             Exporter::open(&config, "verge", &shared.spans).map_err(StartError::Access)?;
         let rules = Rules::open(&config, Arc::clone(&shared), &stored_settings);
@@ -402,6 +405,9 @@ impl Node {
             traces: Arc::clone(&traces),
             alarm: alarm.clone(),
         };
+        if fleet.managed().is_revoked() {
+            going::take_no_clients(&mailboxes);
+        }
         let doors = clients.serve(shards, &mut threads)?;
         let inner = InnerListener::new(doors.doorman.clone(), config.storage.promise.0);
         let of_radios = InnerListener::new(doors.doorman.clone(), config.storage.promise.0);
@@ -490,6 +496,7 @@ impl Node {
         };
         let admin_addr = admin_server.addr();
         let admin = Arc::new(admin);
+        admin.alarm_log().open(&config.node.data_dir);
         let every = config.sys.interval.0.0;
         let sys_stopped = admin_stopped.clone();
         let shards = Arc::clone(&mailboxes.shards);

@@ -177,7 +177,7 @@ impl Reporter {
             clients_max: self.clients_max,
             sessions,
             sessions_max: self.sessions_max,
-            subscriptions: shared.router.subscription_count() as u64,
+            subscriptions: self.admin.subscription_count().await.ok()? as u64,
             filters: shared.router.filter_count() as u64,
             retained: shared.retained.count() as u64,
             delayed: shared.extensions.delayed.waiting().0,

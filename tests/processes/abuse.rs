@@ -30,6 +30,12 @@ const V5: ProtocolVersion = ProtocolVersion::V5;
 /// 96 MiB, of which 64 are full.
 const CEILING: &str = "node.memory_bytes_max=100663296";
 
+/// The ceiling counts the program's code, of which a quick build has over 40 MiB resident.
+fn ceiling(site: &Site) -> &'static str {
+    let is_quick = output_of(&mut site.verge(["--version"])).contains("quick build");
+    if is_quick { "node.memory_bytes_max=120MiB" } else { CEILING }
+}
+
 /// Most connections of one process of a crowd.
 const CROWD_OF_A_PROCESS: u64 = 10_000;
 
@@ -283,7 +289,7 @@ fn security_who_never_ends_its_connect_keeps_nobody_out() {
 #[test]
 fn security_who_sends_halves_of_large_packets_ends_at_the_ceiling_of_memory() {
     let site = Site::new();
-    let mut node = site.node("small").with([CEILING]).with(shards()).started();
+    let mut node = site.node("small").with([ceiling(&site)]).with(shards()).started();
     let traffic = Traffic::at(&node);
     let mut halves: Vec<Raw> =
         (0..200).map(|number| Raw::connected_as(&node, V5, 0, &format!("half-{number}"))).collect();
@@ -324,7 +330,7 @@ fn security_crowds_with_short_halves_of_packets_end_at_the_ceiling_of_memory() {
 fn security_many_queues_that_nobody_reads_end_at_the_ceiling_of_memory() {
     const DEAF: u16 = 40;
     let site = Site::new();
-    let mut node = site.node("small").with([CEILING]).with(shards()).started();
+    let mut node = site.node("small").with([ceiling(&site)]).with(shards()).started();
     let traffic = Traffic::at(&node);
     let mut deaf = Vec::new();
     for number in 0..DEAF {

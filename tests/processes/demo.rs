@@ -125,7 +125,8 @@ fn watched_vehicles_drive_on_and_appear_on_the_map() {
         answer.body_mut().read_json::<Value>().unwrap()["items"].as_array().unwrap().clone()
     };
     until("the detector warns", || list("warnings").iter().any(|it| it["cause"] == 94));
-    for name in ["acl", "bans", "functions", "retained", "rules", "sinks", "users"] {
+    let of_clients = ["acl", "bans", "functions", "queues", "retained", "rules", "sinks", "users"];
+    for name in of_clients.into_iter().chain(["config/history", "files", "join-tokens", "units"]) {
         until(name, || !list(name).is_empty());
     }
     output_of(Command::new("/bin/sh").args(["-c", &format!("kill -INT {}", demo.0.id())]));

@@ -22,8 +22,10 @@ const SOURCE_DIRS: [&str; 7] =
 const GENERATED_DIRS: [&str; 3] = ["target", "node_modules", "venv"];
 
 /// The ports that the tutorials use.
-const TUTORIAL_PORTS: [u16; 14] =
-    [1883, 1884, 1885, 8883, 8884, 8885, 18083, 18084, 18085, 18086, 7400, 7401, 7402, 7403];
+const TUTORIAL_PORTS: [u16; 16] = [
+    1883, 1884, 1885, 8883, 8884, 8885, 8886, 18083, 18084, 18085, 18086, 18087, 7400, 7401, 7402,
+    7403,
+];
 
 /// The line that the script prints after each block of commands.
 const END_OF_BLOCK: &str = "--- end of block ---";

@@ -163,6 +163,17 @@ impl Node {
         self.child = Some(command.spawn().expect("a shell can be started"));
     }
 
+    /// Starts a process that ends by itself.
+    pub(crate) fn run_to_its_end(&mut self) -> ExitStatus {
+        self.spawn();
+        self.wait_for_its_end()
+    }
+
+    pub(crate) fn wait_for_its_end(&mut self) -> ExitStatus {
+        let mut child = self.child.take().expect("a node that was started");
+        eventually("the node ends", || child.try_wait().expect("a child can be waited for"))
+    }
+
     /// Ends the process at once; what it has written stays.
     pub(crate) fn kill(&mut self) {
         let mut child = self.child.take().expect("a node that runs");

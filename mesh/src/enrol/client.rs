@@ -25,6 +25,8 @@ use crate::{MeshIdentity, close, peer, provider};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 const AUTHORITIES_BYTES_MAX: usize = 1 << 20;
+/// Most certificates that were put before or after those of a pin.
+const ADDED_AUTHORITIES_MAX: usize = 8;
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// Why there is no answer from an issuer.
@@ -97,17 +99,7 @@ impl Session {
     /// # Errors
     /// It is no node of that mesh.
     pub fn peer_by_pin(&self, pin: &str) -> Result<NodeId, SessionError> {
-        if fingerprint(&self.authorities) != pin {
-            return Err(SessionError::OtherMesh);
-        }
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(chain_of(&self.authorities));
-        let verifier =
-            WebPkiServerVerifier::builder_with_provider(roots.into(), provider()).build();
-        let (leaf, rest) = self.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        let at = self.chain.iter().map(|it| valid_from(it)).fold(UnixTime::now(), UnixTime::max);
-        let name = ServerName::try_from(MESH_NAME).map_err(failed)?;
-        verifier.map_err(failed)?.verify_server_cert(leaf, rest, &name, &[], at)?;
+        check_pinned(&self.authorities, &self.chain, pin)?;
         Ok(peer::node_of(&self.chain).map_err(failed)?.node)
     }
 
@@ -152,6 +144,35 @@ impl Session {
         drop(self.conn);
         let _ = timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await;
         answer
+    }
+}
+
+/// Verifies a chain under those of the `authorities` that a pin is of. Others may have been added since.
+pub(super) fn check_pinned(
+    authorities: &[u8],
+    chain: &[CertificateDer<'_>],
+    pin: &str,
+) -> Result<(), SessionError> {
+    let all = chain_of(authorities);
+    let bytes =
+        |run: &[CertificateDer<'_>]| Vec::from_iter(run.iter().flat_map(|it| it.iter().copied()));
+    let ends = (1..all.len().min(ADDED_AUTHORITIES_MAX + 1))
+        .flat_map(|added| [&all[added..], &all[..all.len() - added]]);
+    let pinned = [&all[..]].into_iter().chain(ends).find(|run| fingerprint(&bytes(run)) == pin);
+    let pinned = pinned.ok_or(SessionError::OtherMesh)?;
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(pinned.iter().cloned());
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider()).build();
+    let (leaf, rest) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let at = chain.iter().map(|it| valid_from(it)).fold(UnixTime::now(), UnixTime::max);
+    let name = ServerName::try_from(MESH_NAME).map_err(failed)?;
+    match verifier.map_err(failed)?.verify_server_cert(leaf, rest, &name, &[], at) {
+        Err(Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer))
+            if pinned.len() < all.len() =>
+        {
+            Err(SessionError::OtherMesh)
+        }
+        verdict => Ok(verdict.map(drop)?),
     }
 }
 

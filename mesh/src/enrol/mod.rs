@@ -56,6 +56,14 @@ impl MeshIdentity {
         fingerprint(&self.authorities())
     }
 
+    /// Whether a token with this pin still finds this node genuine.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn satisfies_pin(&self, pin: &str) -> bool {
+        let verdict = client::check_pinned(&self.authorities(), &self.chain, pin);
+        !matches!(verdict, Err(SessionError::OtherMesh))
+    }
+
     /// The mesh's authorities in PEM.
     #[must_use]
     pub fn authorities_pem(&self) -> String {

@@ -230,14 +230,13 @@ impl Authority {
 
 /// Certificates in PEM.
 pub(crate) fn to_pem(certs: &[CertificateDer<'_>]) -> String {
-    let mut text = String::new();
-    for cert in certs {
-        text.push_str("-----BEGIN CERTIFICATE-----\n");
-        for line in cert.chunks(PEM_LINE_BYTES) {
-            STANDARD.encode_string(line, &mut text);
-            text.push('\n');
-        }
-        text.push_str("-----END CERTIFICATE-----\n");
-    }
-    text
+    certs.iter().map(|cert| to_pem_of("CERTIFICATE", cert)).collect()
+}
+
+/// One section of PEM.
+#[doc(hidden)]
+#[must_use]
+pub fn to_pem_of(label: &str, der: &[u8]) -> String {
+    let lines: String = der.chunks(PEM_LINE_BYTES).map(|it| STANDARD.encode(it) + "\n").collect();
+    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }

@@ -50,7 +50,9 @@ pub fn dev_identity(home: &Path, node: &NodeId) -> Result<MeshIdentity, PkiError
     let authority = Authority::open(CaFolder::new(&dir))?;
     let mut params = node_params(node)?;
     let validity = Validity::days(DEV_VALIDITY_DAYS);
-    let (cert, key, _) = sign(&authority, "node", node.as_str().to_owned(), &mut params, validity)?;
+    let key = rcgen::KeyPair::generate()?;
+    let (cert, _) = sign(&authority, "node", &key, &mut params, validity)?;
+    let key = key.serialize_pem();
     let unusable =
         |what: &str| PkiError::NoAuthority { path: dir.clone(), detail: format!("bad {what}") };
     let chain = CertificateDer::from_pem_slice(cert.as_bytes()).map_err(|_| unusable("leaf"))?;

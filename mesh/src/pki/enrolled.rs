@@ -158,7 +158,56 @@ impl CaFolder<'_> {
     }
 }
 
+impl CaFolder<'_> {
+    /// What tells this authority from others: the start of its key's fingerprint.
+    ///
+    /// # Errors
+    /// The folder has none.
+    #[doc(hidden)]
+    pub fn id(self) -> Result<String, PkiError> {
+        let authority = Authority::open(self)?;
+        let own = parse_x509_certificate(&authority.own);
+        Ok(own.map(|(_, it)| authority_id(it.public_key().raw)).unwrap_or_default())
+    }
+
+    /// Whether it has certified a node of this name, and that certificate is still valid.
+    ///
+    /// # Errors
+    /// Its index is damaged.
+    #[doc(hidden)]
+    pub fn knows_node(self, node: &NodeId) -> Result<bool, PkiError> {
+        let (path, now) = (super::Paths::of(self.dir).index, clock::now().unix_timestamp());
+        let is_valid = |it: &index::Entry| {
+            (it.kind == "node" || it.kind.starts_with(KIND_PREFIX))
+                && it.name == node.as_str()
+                && it.revoked_at.is_none()
+                && now <= it.not_after
+        };
+        Ok(path.exists() && index::load(&path)?.iter().any(is_valid))
+    }
+}
+
+fn authority_id(key: &[u8]) -> String {
+    fingerprint(key)[..16].to_owned()
+}
+
 impl MeshIdentity {
+    /// The [id](CaFolder::id) of the authority that has signed the first of concatenated certificates.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn authority_of(&self, certificates: &[u8]) -> Option<String> {
+        let path = self.revocation.path(&chain_of(certificates)).ok()?;
+        Some(authority_id(&path.certificates().first()?.issuer_key))
+    }
+
+    /// The [ids](CaFolder::id) of the mesh's authorities.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn authority_ids(&self) -> Vec<String> {
+        let all = self.revocation.authorities().iter().flat_map(|it| parse_x509_certificate(it));
+        all.map(|(_, it)| authority_id(it.public_key().raw)).collect()
+    }
+
     /// The node that this mesh enrolled with this chain and key, unless it is revoked. It may have expired.
     #[must_use]
     pub fn enrolled_node(&self, certificates: &[u8], public_key: &[u8]) -> Option<NodeId> {

@@ -10,6 +10,7 @@ mod dev;
 mod enrolled;
 mod files;
 mod index;
+mod request;
 
 use std::io;
 use std::net::IpAddr;
@@ -24,8 +25,8 @@ use rcgen::{
 use time::OffsetDateTime;
 use verge_model::NodeId;
 
-pub use authority::CaFolder;
 pub(crate) use authority::to_pem;
+pub use authority::{CaFolder, to_pem_of};
 pub use dev::{dev_ca, dev_identity};
 pub(crate) use enrolled::generation_of;
 pub use enrolled::{CertifyError, Lifetime, Occasion, check_hosts};
@@ -234,9 +235,9 @@ pub fn revoke(ca_dir: &Path, cert_pem: &Path) -> Result<PathBuf, PkiError> {
 pub fn unlisted_client(ca_dir: &Path, common_name: &str) -> Result<String, PkiError> {
     let authority = Authority::open(CaFolder::new(ca_dir))?;
     let mut params = named(common_name, &[ExtendedKeyUsagePurpose::ClientAuth])?;
-    let name = common_name.to_owned();
-    let (cert, key, _) = sign(&authority, "client", name, &mut params, Validity::default())?;
-    Ok(cert + &key)
+    let key = KeyPair::generate()?;
+    let (cert, _) = sign(&authority, "client", &key, &mut params, Validity::default())?;
+    Ok(cert + &key.serialize_pem())
 }
 
 fn issue(
@@ -264,12 +265,13 @@ fn issue(
         other => other?,
     }
 
-    let (cert, key, entry) = sign(&authority, kind, name, &mut params, validity)?;
+    let key = KeyPair::generate()?;
+    let (cert, entry) = sign(&authority, kind, &key, &mut params, validity)?;
     let mut entries = index::load(&authority.paths.index)?;
     entries.push(entry);
     // The index first: a certificate that is not in it could never be revoked.
     index::store(&authority.paths.index, &entries)?;
-    files::write_new(&issued.key, files::KEY_MODE, &key)?;
+    files::write_new(&issued.key, files::KEY_MODE, &key.serialize_pem())?;
     files::write_new(&issued.cert, files::PUBLIC_MODE, &cert)?;
     Ok(issued)
 }
@@ -277,23 +279,22 @@ fn issue(
 fn sign(
     authority: &Authority,
     kind: &str,
-    name: String,
+    key: &impl rcgen::PublicKeyData,
     params: &mut CertificateParams,
     validity: Validity,
-) -> Result<(String, String, index::Entry), PkiError> {
-    let key = KeyPair::generate()?;
+) -> Result<(String, index::Entry), PkiError> {
     let serial = new_serial();
     (params.not_before, params.not_after) = valid_for(validity);
     params.serial_number = Some(serial.clone());
-    let cert = params.signed_by(&key, &authority.issuer)?;
+    let cert = params.signed_by(key, &authority.issuer)?;
     let entry = index::Entry {
         serial: hex(&serial.to_bytes()),
         kind: kind.to_owned(),
         not_after: params.not_after.unix_timestamp(),
         revoked_at: None,
-        name,
+        name: common_name_of(params),
     };
-    Ok((cert.pem(), key.serialize_pem(), entry))
+    Ok((cert.pem(), entry))
 }
 
 fn node_params(node: &NodeId) -> Result<CertificateParams, PkiError> {

@@ -8,6 +8,7 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::prelude::{FromDer, ReasonCode, SubjectPublicKeyInfo};
 
 use super::Refusal;
+use super::newest::Edition;
 use super::path::{Issued, authority_key_id, serial};
 
 /// Most issuer keys for which a list remembers whether they signed it.
@@ -15,16 +16,19 @@ const SIGNERS_MAX: usize = 64;
 
 /// Revocation lists.
 #[derive(Debug, Clone, Default)]
-pub struct Lists(Vec<Arc<List>>);
+pub struct Lists(pub(super) Vec<Arc<List>>);
 
 #[derive(Debug)]
-struct List {
-    der: CertificateRevocationListDer<'static>,
+pub(super) struct List {
+    pub(super) der: CertificateRevocationListDer<'static>,
+    edition: Edition,
     issuer_name: Box<[u8]>,
     issuer_key_id: Option<Box<[u8]>>,
     this_update: i64,
     next_update: i64,
     revoked: HashSet<Box<[u8]>>,
+    /// Those of `revoked` that are only on hold.
+    held: HashSet<Box<[u8]>>,
     /// An intermediate's key is known only from a peer's chain, so signatures are checked on use.
     signers: Mutex<BTreeMap<Box<[u8]>, bool>>,
 }
@@ -78,12 +82,7 @@ impl Lists {
     /// plain HTTP, where anyone on the path could replace a good one.
     #[must_use]
     pub fn may_replace(&self, previous: &Self) -> bool {
-        previous.0.iter().all(|old| {
-            let signers = old.signers.lock().clone();
-            let mut keys = signers.iter().filter(|(_, has_signed)| **has_signed).peekable();
-            keys.peek().is_none()
-                || keys.any(|(key, _)| self.0.iter().any(|new| new.is_signed_by(key)))
-        })
+        previous.0.iter().all(|old| old.shares_signer(&self.0))
     }
 
     /// Adds the lists of `other`.
@@ -107,15 +106,25 @@ impl Lists {
         self.0.iter().any(|list| list.is_for(certificate))
     }
 
-    /// Checks one certificate. False if its issuer has lists and all are out of date.
+    /// Whether a list of its issuer names a certificate. A hold ends with the next list that lacks it.
+    pub(super) fn revoke(all: [&Self; 4], certificate: &Issued) -> bool {
+        let all = all.iter().flat_map(|lists| &lists.0);
+        let is_signed =
+            |it: &List| it.is_for(certificate) && it.is_signed_by(&certificate.issuer_key);
+        let is_lifted = |list: &List| {
+            list.held.contains(&certificate.serial)
+                && all.clone().any(|it| it.supersedes(list) && is_signed(it))
+        };
+        all.clone()
+            .any(|it| it.revoked.contains(&certificate.serial) && is_signed(it) && !is_lifted(it))
+    }
+
+    /// Checks the lists of a certificate's issuer. False if it has some and all are out of date.
     pub(super) fn check(all: [&Self; 3], certificate: &Issued, now: i64) -> Result<bool, Refusal> {
         let (mut has_any, mut has_signed, mut has_fresh) = (false, false, false);
         for list in all.iter().flat_map(|lists| &lists.0).filter(|list| list.is_for(certificate)) {
             has_any = true;
             if list.is_signed_by(&certificate.issuer_key) {
-                if list.revoked.contains(&certificate.serial) {
-                    return Err(Refusal::Revoked);
-                }
                 (has_signed, has_fresh) = (true, has_fresh || now <= list.next_update);
             }
         }
@@ -137,8 +146,13 @@ impl List {
         let revoked = list.iter_revoked_certificates().filter(|entry| {
             entry.reason_code().is_none_or(|(_, reason)| reason != ReasonCode::RemoveFromCRL)
         });
+        let held = list.iter_revoked_certificates().filter(|entry| {
+            entry.reason_code().is_some_and(|(_, reason)| reason == ReasonCode::CertificateHold)
+        });
         Some(Self {
             der: der.clone(),
+            edition: Edition::of(&list),
+            held: held.map(|entry| serial(entry.raw_serial())).collect(),
             issuer_name: list.issuer().as_raw().into(),
             issuer_key_id: authority_key_id(list.extensions()),
             this_update: list.last_update().timestamp(),
@@ -146,6 +160,24 @@ impl List {
             revoked: revoked.map(|entry| serial(entry.raw_serial())).collect(),
             signers: Mutex::default(),
         })
+    }
+
+    /// How many certificates it revokes for good that `later` does not name.
+    pub(super) fn omitted_by(&self, later: &Self) -> usize {
+        self.revoked.difference(&later.revoked).filter(|it| !self.held.contains(*it)).count()
+    }
+
+    /// Whether it is a later edition of `other`.
+    pub(super) fn supersedes(&self, other: &Self) -> bool {
+        (&self.issuer_name, &self.issuer_key_id) == (&other.issuer_name, &other.issuer_key_id)
+            && self.edition.follows(&other.edition)
+    }
+
+    /// Whether one of `others` bears a signature that this list is known to bear, if any is known.
+    pub(super) fn shares_signer(&self, others: &[Arc<Self>]) -> bool {
+        let signers = self.signers.lock().clone();
+        let mut keys = signers.iter().filter(|(_, has_signed)| **has_signed).peekable();
+        keys.peek().is_none() || keys.any(|(key, _)| others.iter().any(|it| it.is_signed_by(key)))
     }
 
     fn is_for(&self, certificate: &Issued) -> bool {

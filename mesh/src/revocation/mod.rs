@@ -6,13 +6,15 @@
 //! connection keeps it and is checked again whenever a list changes.
 //!
 //! - A list may be of any version and of any level of the chain. A level without one is accepted.
-//! - Several lists of one issuer add up. Partitioned and delta lists therefore work, but a
-//!   certificate on hold stays revoked until no list names it. Indirect lists are not supported.
+//! - Several lists of one issuer add up. Partitioned and delta lists therefore work, but only a
+//!   later complete list lifts a hold. Indirect lists are not supported.
+//! - The check of clients also keeps the newest lists that it has seen. Those only revoke.
 //! - A list that names an issuer but does not bear its signature refuses all of its certificates.
 //! - A replicated list is signed as a setting. Its random serial numbers count under any authority,
 //!   so that a CA can revoke what its predecessor issued.
 
 mod lists;
+mod newest;
 mod path;
 mod replaced;
 #[cfg(test)]
@@ -50,6 +52,8 @@ struct State {
     from_file: Arc<Lists>,
     downloaded: Arc<Lists>,
     replicated: Arc<Lists>,
+    /// `None` unless lists are kept.
+    kept: Option<Arc<Lists>>,
     noted: BTreeSet<Issued>,
     successors: replaced::Successors,
     refuses_stale: bool,
@@ -59,6 +63,17 @@ struct State {
 impl State {
     fn lists(&self) -> [&Lists; 3] {
         [&self.from_file, &self.downloaded, &self.replicated]
+    }
+
+    fn keep(&mut self, lists: &Lists) -> bool {
+        let Some(kept) = &mut self.kept else { return false };
+        let mut newest = Lists::clone(kept);
+        newest.keep_newest(lists).then(|| *kept = Arc::new(newest)).is_some()
+    }
+
+    fn revokes(&self, certificate: &Issued) -> bool {
+        let kept = self.kept.as_ref().unwrap_or(&self.from_file);
+        Lists::revoke([&self.from_file, &self.downloaded, &self.replicated, kept], certificate)
     }
 }
 
@@ -119,7 +134,24 @@ impl Revocation {
 
     /// Replaces the lists of the configured file.
     pub fn set_file(&self, lists: Lists) {
-        self.state.write().from_file = Arc::new(lists);
+        let mut state = self.state.write();
+        state.keep(&lists);
+        state.from_file = Arc::new(lists);
+    }
+
+    /// Keeps these lists, and from now on those of the file, until later ones replace them. True if any is new.
+    #[doc(hidden)]
+    pub fn keep(&self, lists: &Lists) -> bool {
+        let mut state = self.state.write();
+        let from_file = Arc::clone(&state.from_file);
+        state.kept.get_or_insert_default();
+        state.keep(lists) | state.keep(&from_file)
+    }
+
+    /// The lists that it keeps. They are another allocation after each change.
+    #[doc(hidden)]
+    pub fn kept(&self) -> Option<Arc<Lists>> {
+        self.state.read().kept.clone()
     }
 
     /// Replaces the lists that were downloaded.
@@ -179,7 +211,9 @@ impl Revocation {
     pub fn inherit(&self, previous: &Self) {
         let previous = previous.state.read().clone();
         let state = &mut *self.state.write();
-        *state = State { from_file: Arc::clone(&state.from_file), ..previous };
+        let from_file = Arc::clone(&state.from_file);
+        *state = State { from_file: Arc::clone(&from_file), ..previous };
+        state.keep(&from_file);
     }
 
     /// The number of issuers whose lists are all out of date at `now`, in seconds since 1970.
@@ -208,6 +242,9 @@ impl Revocation {
             return Err(Refusal::Unsigned);
         }
         for certificate in path.certificates() {
+            if state.revokes(certificate) {
+                return Err(Refusal::Revoked);
+            }
             let is_fresh = Lists::check(state.lists(), certificate, now)?;
             let serial = &certificate.serial;
             let is_named = serial.len() >= RANDOM_SERIAL_BYTES_MIN && state.replicated.name(serial);
@@ -232,7 +269,7 @@ impl Revocation {
         now: i64,
     ) -> Result<(), Refusal> {
         let state = self.state.read();
-        let has_none = state.lists().into_iter().all(Lists::is_empty);
+        let has_none = state.lists().into_iter().chain(state.kept.as_deref()).all(Lists::is_empty);
         if has_none && state.noted.is_empty() && !state.requires_list {
             return Ok(());
         }

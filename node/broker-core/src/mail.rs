@@ -49,6 +49,8 @@ pub enum ToShard {
     KeepAlive(verge_model::ClientKey, u16, Box<dyn FnOnce(Option<u16>) + Send>),
     /// What a function has made, and the author whose message it was called for.
     Outputs(Box<crate::rules::Outputs>, Option<verge_model::ClientId>),
+    /// The closure is told how many subscriptions the router still has for sessions that have moved on.
+    CountMovedSubscriptions(Box<dyn FnOnce(usize) + Send>),
     /// Reloaded limits, for the shard and for its driver.
     Configure(Box<ShardConfig>, OutputLimits),
 }
@@ -75,6 +77,7 @@ impl ToShard {
             | Self::Outputs(..)
             | Self::KeepAlives(..)
             | Self::KeepAlive(..)
+            | Self::CountMovedSubscriptions(_)
             | Self::Configure(..) => 1,
         }
     }

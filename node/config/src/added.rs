@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use verge_model::Role;
 
+use crate::fleet::AddedFleet;
 use crate::radios::{self, AddedTopic, RadioSection};
 use crate::topology::{AddedAuth, AddedMesh, AddedRetained};
 use crate::vehicles::{
@@ -33,6 +34,8 @@ pub struct Added {
     pub auth: AddedAuth,
     /// `[retained]`
     pub retained: AddedRetained,
+    /// `[fleet]`
+    pub fleet: AddedFleet,
     /// `[mesh]`
     pub mesh: AddedMesh,
     #[cfg(test)]
@@ -58,6 +61,7 @@ impl Added {
             shutdown: <_>::default(),
             auth: <_>::default(),
             retained: <_>::default(),
+            fleet: <_>::default(),
             mesh: <_>::default(),
             #[cfg(test)]
             queue: Example { example_max: 3 },
@@ -75,6 +79,7 @@ impl Added {
         self.session.check()?;
         self.admin.check(released)?;
         self.retained.check()?;
+        self.fleet.check()?;
         self.mesh.check(released)
     }
 }

@@ -50,6 +50,14 @@ impl Configuration {
         self.config.uses_tls() || self.is_public_tls_of_listeners()
     }
 
+    /// Checks the added keys, once all sources are merged.
+    ///
+    /// # Errors
+    /// The first value that is out of range, or conflicts with another.
+    pub fn with_added_checked(self) -> Result<Self, crate::ConfigError> {
+        self.added.check(&self.config).map(|()| self)
+    }
+
     /// Whether `admin.public_listen` has the certificate of `[tls]`.
     #[must_use]
     pub fn is_public_tls_of_listeners(&self) -> bool {
@@ -128,7 +136,7 @@ mod tests {
     fn load(setting: &str) -> Result<Configuration, ConfigError> {
         let mut loader = Loader::new();
         loader.set(setting)?;
-        loader.resolve(Role::Rsu)
+        loader.resolve(Role::Rsu)?.with_added_checked()
     }
 
     #[test]

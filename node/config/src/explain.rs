@@ -57,6 +57,31 @@ impl Configuration {
     }
 }
 
+impl Configuration {
+    /// Comment lines for the keys whose values are not those of the role's profile.
+    #[must_use]
+    pub fn explain_differences(&self) -> String {
+        let defaults = crate::Loader::new().resolve(self.node.role);
+        let (tree, mut out) = (self.tree(), String::new());
+        let mut keys = defaults.map(|it| it.differences(self)).unwrap_or_default();
+        keys.retain(|key| self.sources.contains_key(key));
+        for key in keys {
+            let value = match load::at(&tree, &key) {
+                Some(Value::Array(all)) if crate::keys::kind(&key) == Some(Kind::Tables) => {
+                    format!("[[{key}]]: {} below", all.len())
+                }
+                value => format!("{key} = {}", value.unwrap_or(&Value::Null)),
+            };
+            let place = self.sources[&key].to_string().replace(char::is_control, " ");
+            let _ = writeln!(out, "#   {value} (from {place})");
+        }
+        match out.is_empty() {
+            true => "# Nothing differs from the defaults.\n#\n".to_owned(),
+            false => format!("# What differs from the defaults:\n{out}#\n"),
+        }
+    }
+}
+
 /// Whether a field of an entry means anything for the entry's type.
 fn applies(list: &str, entry: &Value, field: &str) -> bool {
     let is_of_type = |kind: &BackendKind| entry["type"] == kind.as_str();

@@ -24,6 +24,13 @@ pub const LOCAL_KEYS: [&str; 7] = [
     "fleet.join_token_file",
 ];
 
+/// Whether a key cannot be set through the mesh. An issuer must not choose whose programs a node runs.
+#[doc(hidden)]
+#[must_use]
+pub fn is_local(key: &str) -> bool {
+    LOCAL_KEYS.contains(&key) || key == "fleet.release_keys"
+}
+
 /// Keys in which nodes with the same configuration differ.
 const INDIVIDUAL_KEYS: [&str; 12] = [
     "node.id",
@@ -67,6 +74,27 @@ pub struct FleetSection {
     pub certificate_lifetime: Text<Span>,
     /// How long after their expiry it renews them.
     pub renew_expired_within: Text<Span>,
+}
+
+/// The added keys of `[fleet]`.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AddedFleet {
+    /// The public keys, in hexadecimal, whose programs this node takes from the mesh.
+    pub release_keys: Vec<String>,
+}
+
+impl AddedFleet {
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
+        let is_key = |it: &String| it.len() == 64 && it.bytes().all(|it| it.is_ascii_hexdigit());
+        match self.release_keys.iter().position(|it| !is_key(it)) {
+            Some(index) => wrong(format!(
+                "fleet.release_keys[{index}]: expected the 64 hexadecimal digits that `verge program key` prints"
+            )),
+            None => Ok(()),
+        }
+    }
 }
 
 /// What happens to a violation of a grant.

@@ -142,6 +142,7 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("fleet.join_token_file", Text, "file with the token by which this node enrols at mesh.join"),
     ("fleet.grants", Choice(&["count", "enforce"]), "what happens when a node exceeds its grant"),
     ("fleet.accept_config", Flag, "apply configuration that comes through the mesh"),
+    ("fleet.release_keys", List(&Text), "public keys whose signed programs this node takes through the mesh; not set through the mesh"),
     ("fleet.rejoin_timeout", Duration, "time to start and rejoin with a new configuration, after which the node goes back"),
     ("fleet.restarts_max", Count, "roadside units that this issuer lets restart at once"),
     ("fleet.ca_dir", Text, "directory with the ca.pem and ca.key by which this issuer enrols nodes"),

@@ -203,10 +203,8 @@ impl Loader {
             *at_mut(&mut merged, &key) = value;
             sources.insert(key, place);
         }
-        let whole = Configuration::from_tree(merged, sources)
-            .map_err(|error| ConfigError::Conflict(format!("configuration: {error}")))?;
-        whole.added.check(&whole.config)?;
-        Ok(whole)
+        Configuration::from_tree(merged, sources)
+            .map_err(|error| ConfigError::Conflict(format!("configuration: {error}")))
     }
 }
 

@@ -126,7 +126,9 @@ mod tests {
             ("retained.pinned_filters=$share/g/a", "without a $ prefix"),
         ] {
             let mut loader = Loader::new();
-            let error = loader.set(setting).and_then(|()| loader.resolve(Role::Rsu).map(drop));
+            let error = loader
+                .set(setting)
+                .and_then(|()| loader.resolve(Role::Rsu)?.with_added_checked().map(drop));
             let error = error.unwrap_err().to_string();
             assert!(error.contains(cause), "{error}");
         }

@@ -221,7 +221,10 @@ mod tests {
     fn load(settings: &[&str]) -> Result<Configuration, String> {
         let mut loader = Loader::new();
         settings.iter().for_each(|it| loader.set(it).unwrap());
-        loader.resolve(Role::Rsu).map_err(|error| error.to_string())
+        loader
+            .resolve(Role::Rsu)
+            .and_then(crate::internal::Configuration::with_added_checked)
+            .map_err(|error| error.to_string())
     }
 
     #[test]

@@ -1,6 +1,22 @@
 //! What `--version` says about a build.
 
+use std::sync::OnceLock;
+
 use clap::Parser;
+
+/// What the program's `main` has said of its build.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Build {
+    pub(crate) commit: String,
+    pub(crate) features: Vec<String>,
+}
+
+static BUILD: OnceLock<Build> = OnceLock::new();
+
+/// `None` in a program that embeds a node.
+pub(crate) fn build() -> Option<&'static Build> {
+    BUILD.get()
+}
 
 /// Parses the command line of a program whose `--version` names its commit and its features.
 ///
@@ -17,6 +33,8 @@ pub fn matches(
     commit: &str,
     features: &[(&str, bool)],
 ) -> clap::ArgMatches {
+    let enabled = features.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| (*name).to_owned());
+    BUILD.get_or_init(|| Build { commit: commit.to_owned(), features: enabled.collect() });
     let text: &str = describe(commit, option_env!("VERGE_BUILD"), features).leak();
     command.version(text).get_matches()
 }

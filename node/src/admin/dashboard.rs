@@ -31,6 +31,7 @@ pub struct Dashboard {
     pub(super) overview: Cache,
     pub(super) fleet: super::fleet::LastAnswers,
     pub(super) backlogs: super::fleet::Trends,
+    pub(super) alarms: super::alarms::AlarmLog,
     pub(super) history: super::history::Recorded,
 }
 
@@ -55,6 +56,7 @@ impl Dashboard {
             format!("default-src 'self'; img-src 'self' data:{origin}; frame-ancestors 'none'");
         Self {
             map_tiles,
+            alarms: <_>::default(),
             policy,
             overview: Cache::default(),
             fleet: <_>::default(),

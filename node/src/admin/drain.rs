@@ -10,6 +10,7 @@ use utoipa::{IntoParams, ToSchema};
 use verge_service::admin::page::ApiError;
 
 use super::custody::{HeldAnswer, Remainder};
+use super::mesh_wide::NodeQuery;
 use super::{Admin, Shared};
 
 /// How long shards may take to say how far they are: those that have ended never do, and the end of the
@@ -56,7 +57,7 @@ pub struct DrainQuery {
 
 /// Move clients and sessions to other nodes, then end this one
 #[utoipa::path(post, path = "/api/v1/drain", tag = "drain",
-    params(DrainQuery),
+    params(DrainQuery, NodeQuery),
     responses((status = OK, body = DrainState)))]
 pub(super) async fn begin(
     State(admin): Shared,
@@ -69,7 +70,7 @@ pub(super) async fn begin(
 }
 
 /// Take clients again, unless the node is ending
-#[utoipa::path(delete, path = "/api/v1/drain", tag = "drain",
+#[utoipa::path(delete, path = "/api/v1/drain", tag = "drain", params(NodeQuery),
     responses((status = OK, body = DrainState)))]
 pub(super) async fn undo(State(admin): Shared) -> Result<Json<DrainState>, ApiError> {
     let mut answer = answer(&admin).await?;
@@ -84,7 +85,7 @@ pub(super) async fn undo(State(admin): Shared) -> Result<Json<DrainState>, ApiEr
 }
 
 /// How far the node is drained
-#[utoipa::path(get, path = "/api/v1/drain", tag = "drain",
+#[utoipa::path(get, path = "/api/v1/drain", tag = "drain", params(NodeQuery),
     responses((status = OK, body = DrainState)))]
 pub(super) async fn progress(State(admin): Shared) -> Result<Json<DrainState>, ApiError> {
     let answer = tokio::time::timeout(PROGRESS_WAIT, answer(&admin)).await;

@@ -5,6 +5,7 @@
 //! its OpenAPI description.
 
 mod access;
+pub(crate) mod alarms;
 mod catch_up;
 mod cloud;
 pub(crate) mod custody;
@@ -54,6 +55,7 @@ use axum::{Json, Router};
 use tokio::sync::{oneshot, watch};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
+use verge_broker_core::internal::ToShard;
 use verge_broker_core::shard::api::{Answer, Mail, Query, ShardCounts};
 use verge_broker_core::shared::NodeShared;
 use verge_service::access::settings::Settings;
@@ -243,6 +245,17 @@ impl Admin {
     }
 
     /// The counts of all shards together.
+    /// Those of this node's sessions. For a while the router also has those of sessions that have moved on.
+    pub(crate) async fn subscription_count(&self) -> Result<usize, ApiError> {
+        let mut moved = 0;
+        for shard in self.mailboxes.shards.iter() {
+            let (reply, count) = oneshot::channel();
+            shard.send(ToShard::CountMovedSubscriptions(Box::new(move |it| _ = reply.send(it))));
+            moved += answer_of(count).await?;
+        }
+        Ok(self.shared.router.subscription_count().saturating_sub(moved))
+    }
+
     async fn counts(&self) -> Result<ShardCounts, ApiError> {
         let mut sum = ShardCounts::default();
         for answer in self.ask(Query::Counts).await? {

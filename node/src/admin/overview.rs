@@ -264,7 +264,7 @@ async fn status(admin: &Admin, vehicles_max: usize) -> Result<NodeStatus, ApiErr
         at_ms: now.0,
         clients: counts.connected,
         sessions: counts.sessions,
-        subscriptions: admin.shared.router.subscription_count(),
+        subscriptions: admin.subscription_count().await?,
         received,
         sent,
         dropped,

@@ -85,7 +85,7 @@ pub(super) async fn metrics(
         gauge("mesh_members", "Nodes seen as alive, this one included", alive),
         gauge(
             "router_subscriptions",
-            "Subscriptions of this node's sessions",
+            "Subscriptions in the router, including those of sessions that are still moving away",
             admin.shared.router.subscription_count(),
         ),
         gauge("retained_messages", "Topics with a retained message", admin.shared.retained.count()),

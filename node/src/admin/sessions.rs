@@ -237,7 +237,7 @@ async fn all_subscriptions(admin: &Admin, query: PageQuery) -> Paged<Subscriptio
     let here = in_memory(admin, <_>::default()).await?;
     let names = names_of(&resident(admin, <_>::default()).await?);
     let parked = parked_count(admin).await?;
-    let all = admin.shared.router.subscription_count();
+    let all = admin.subscription_count().await?;
     let total = if parked == 0 { here.len() } else { all.max(here.len()) };
     let store = Arc::clone(&admin.store);
     on_a_thread(move || {

@@ -103,6 +103,11 @@ fn tell_shards(mailboxes: &Mailboxes, plan: Option<DrainPlan>) {
     }
 }
 
+/// For a node that knows at its start that it is revoked. Call it before the shards run.
+pub(super) fn take_no_clients(mailboxes: &Mailboxes) {
+    tell_shards(mailboxes, Some(DrainPlan { over: AT_LEISURE, ends: false }));
+}
+
 /// How far all shards are; `None` if one of them does not answer.
 fn progress(mailboxes: &Mailboxes) -> Option<DrainView> {
     let (answer, answers) = sync_channel(mailboxes.shards.len());

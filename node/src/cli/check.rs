@@ -81,7 +81,7 @@ pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
     }
     problems.iter_mut().for_each(|it| *it = format!("{}: {it}", file.display()));
     if !args.strict || problems.is_empty() {
-        print_ignoring_closed_pipe(&loaded.explain());
+        print_ignoring_closed_pipe(&(loaded.explain_differences() + &loaded.explain()));
     }
     report_problems(&problems, args.strict)
 }

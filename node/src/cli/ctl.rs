@@ -108,7 +108,7 @@ pub enum CtlCommand {
         /// Backup directory on the node's machine; must be new or empty
         dir: PathBuf,
     },
-    /// Move clients and sessions to other nodes, then stop the node
+    /// Move clients and sessions to other nodes, then stop the node; with --node, only once it is empty
     Drain(DrainArgs),
     /// Decommission a node that is down for good, dropping its logs, routes and queued messages
     ForgetNode {
@@ -206,6 +206,7 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
             CtlCommand::Nodes
                 | CtlCommand::Outbox
                 | CtlCommand::Reload
+                | CtlCommand::Drain(_)
                 | CtlCommand::Kick { .. }
                 | CtlCommand::Ledger { mesh: false }
         );
@@ -240,6 +241,12 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
             let path =
                 format!("/api/v1/members/{}?force={}", escaped(node), args.command.is_forced);
             (args.api.send(Method::DELETE, &path, None, Some(FORGET_TIMEOUT))?, &[] as Columns)
+        }
+        CtlCommand::Access(AccessCommand::RevokeNode { node, undo: false })
+            if args.command.is_forced =>
+        {
+            let path = format!("/api/v1/revoked-nodes/{}?force=true", escaped(node));
+            (args.api.call(Method::PUT, &path, None)?, &[] as Columns)
         }
         CtlCommand::Access(command) => access::run(&args.api, command, &page)?,
         CtlCommand::Rules { change } => rules::ctl(&args.api, change.as_ref(), &page)?,

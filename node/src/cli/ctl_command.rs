@@ -5,12 +5,13 @@ use clap::{Arg, ArgAction, ArgMatches, Error, FromArgMatches, Subcommand};
 use super::ctl::CtlCommand;
 
 const FORGET_NODE: &str = "forget-node";
+const REVOKE_NODE: &str = "revoke-node";
 const FORCE: &str = "force";
 
 #[derive(Debug)]
 pub(super) struct Command {
     pub(super) kind: CtlCommand,
-    /// `forget-node --force`
+    /// `forget-node --force` or `revoke-node --force`
     pub(super) is_forced: bool,
 }
 
@@ -22,8 +23,9 @@ impl From<CtlCommand> for Command {
 
 impl FromArgMatches for Command {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
-        let is_forced =
-            matches.subcommand_matches(FORGET_NODE).is_some_and(|it| it.get_flag(FORCE));
+        let is_forced = [FORGET_NODE, REVOKE_NODE]
+            .into_iter()
+            .any(|name| matches.subcommand_matches(name).is_some_and(|it| it.get_flag(FORCE)));
         Ok(Self { kind: CtlCommand::from_arg_matches(matches)?, is_forced })
     }
 
@@ -34,11 +36,14 @@ impl FromArgMatches for Command {
 
 impl Subcommand for Command {
     fn augment_subcommands(command: clap::Command) -> clap::Command {
-        let force = Arg::new(FORCE)
-            .long(FORCE)
-            .action(ArgAction::SetTrue)
-            .help("Give up the acknowledged data that it holds, or that waits for it");
-        CtlCommand::augment_subcommands(command).mut_subcommand(FORGET_NODE, |it| it.arg(force))
+        let force = |help| Arg::new(FORCE).long(FORCE).action(ArgAction::SetTrue).help(help);
+        CtlCommand::augment_subcommands(command)
+            .mut_subcommand(FORGET_NODE, |it| {
+                it.arg(force("Give up the acknowledged data that it holds, or that waits for it"))
+            })
+            .mut_subcommand(REVOKE_NODE, |it| {
+                it.arg(force("Revoke it although it is a running issuer"))
+            })
     }
 
     fn augment_subcommands_for_update(command: clap::Command) -> clap::Command {

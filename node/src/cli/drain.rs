@@ -8,6 +8,7 @@ use serde_json::Value;
 use verge_runtime::clock::instant;
 use verge_runtime::command::{Failure, print_ignoring_closed_pipe};
 
+use super::api::escaped;
 use super::ctl::{CtlArgs, delete, get, post};
 use crate::admin::custody::Progress;
 
@@ -34,11 +35,13 @@ pub struct DrainArgs {
 /// # Errors
 /// The node does not answer, refuses, or cannot hand over all that it holds.
 pub(super) fn run(args: &CtlArgs, drain: &DrainArgs) -> Result<(), Failure> {
-    const PATH: &str = "/api/v1/drain";
-    let begun = match drain {
-        DrainArgs { undo: true, .. } => delete(args, PATH)?,
-        DrainArgs { stay: true, .. } => post(args, "/api/v1/drain?stay=true")?,
-        DrainArgs { .. } => post(args, PATH)?,
+    let node = args.at_node.as_deref().map(|it| format!("node={}", escaped(it)));
+    let path = format!("/api/v1/drain?{}", node.as_deref().unwrap_or_default());
+    // Nobody could start a remote node again, so it stops only once it is empty.
+    let stays = drain.stay || node.is_some();
+    let begun = match drain.undo {
+        true => delete(args, &path)?,
+        false => post(args, &format!("{path}&stay={stays}"))?,
     };
     if drain.undo {
         let text = match (args.is_json(), &begun["draining"]) {
@@ -63,10 +66,11 @@ pub(super) fn run(args: &CtlArgs, drain: &DrainArgs) -> Result<(), Failure> {
     let (mut last, mut said) = (begun, String::new());
     let (mut progress, mut unanswered) = (Progress::new(instant()), 0);
     loop {
-        match get(args, PATH) {
+        match get(args, &path) {
             Ok(answer) => (last, unanswered) = (answer, 0),
+            Err(failure) if node.is_some() && unanswered == UNANSWERED_MAX => return Err(failure),
             // Without --stay the node stops, and so no longer responds.
-            Err(_) if last["empty"] == true || unanswered == UNANSWERED_MAX => {
+            Err(_) if last["empty"] == true && node.is_none() || unanswered == UNANSWERED_MAX => {
                 say("the node has stopped\n");
                 return end(&last, "the node was not empty; its disk keeps");
             }
@@ -77,20 +81,32 @@ pub(super) fn run(args: &CtlArgs, drain: &DrainArgs) -> Result<(), Failure> {
             say(&line);
             said = line;
         }
-        let has_failed = match last["held"]["total"].as_u64() {
-            Some(total) => progress.has_stalled(total, instant()) || last["stranded"] == true,
-            // An earlier release.
-            None => last["alone"] == true,
-        };
-        if drain.stay && (last["empty"] == true || has_failed) {
-            return end(&last, "the node is not empty; it goes on draining, and holds");
+        let has_failed = has_failed(&last, &mut progress);
+        if stays && (last["empty"] == true || has_failed) {
+            end(&last, "the node is not empty; it goes on draining, and holds")?;
+            return match (drain.stay, last["empty"] == true) {
+                (false, true) => post(args, &path).map(|_| say("the node is stopping\n")),
+                (_, false) if node.is_some() => {
+                    Err(Failure::failed("the node is not empty; it goes on draining"))
+                }
+                _ => Ok(()),
+            };
         }
         wait();
     }
 }
 
+/// Whether nothing more will leave a node that is not empty.
+pub(super) fn has_failed(answer: &Value, progress: &mut Progress) -> bool {
+    match answer["held"]["total"].as_u64() {
+        Some(total) => progress.has_stalled(total, instant()) || answer["stranded"] == true,
+        // An earlier release.
+        None => answer["alone"] == true,
+    }
+}
+
 /// Fails with the names of what a node holds, if it holds anything.
-fn outcome(answer: &Value, failure: &str) -> Result<(), Failure> {
+pub(super) fn outcome(answer: &Value, failure: &str) -> Result<(), Failure> {
     let parts = answer["held"]["parts"].as_object().into_iter().flatten();
     let parts = parts
         .filter(|(_, count)| **count != 0)
@@ -106,11 +122,11 @@ fn outcome(answer: &Value, failure: &str) -> Result<(), Failure> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a command has nothing else to do meanwhile")]
-fn wait() {
+pub(super) fn wait() {
     thread::sleep(LOOK);
 }
 
-fn line(answer: &Value) -> String {
+pub(super) fn line(answer: &Value) -> String {
     let count = |field: &str| answer[field].as_u64().unwrap_or_default();
     let left = format!(
         "{} clients and {} sessions left, {} moved, {} queues in transfer",

@@ -19,6 +19,7 @@ mod mesh;
 pub mod passwd;
 pub mod pki;
 mod program;
+mod release;
 mod released;
 pub mod rules;
 pub mod run;

@@ -1,11 +1,14 @@
 //! `verge pki`: certificates for trials. In production they come from your own PKI.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Subcommand, ValueEnum};
 use verge_mesh::pki::{self, CaFolder, Validity};
 use verge_model::NodeId;
 use verge_runtime::command::Failure;
+
+/// In the directory of the vehicles' CA that `verge init` makes, the CA of the nodes' listeners.
+pub(super) const SERVER_CA: &str = "server-ca.pem";
 
 /// The commands of `verge pki`.
 #[derive(Debug, Subcommand)]
@@ -86,6 +89,9 @@ pub fn run(command: &PkiCommand) -> Result<(), Failure> {
             println!("certificate  {}", issued.cert.display());
             println!("private key  {}", issued.key.display());
             println!("authority    {}", issued.ca.display());
+            if *kind == Kind::Client {
+                name_server_ca(ca.dir);
+            }
         }
         PkiCommand::Revoke { cert, ca, key_passphrase_file } => {
             let ca = CaFolder { dir: ca, key_passphrase_file: key_passphrase_file.as_deref() };
@@ -111,6 +117,49 @@ pub(super) fn renew_crl(args: &CrlArgs) -> Result<(), Failure> {
     let ca = CaFolder { dir: &args.ca, key_passphrase_file: args.key_passphrase_file.as_deref() };
     println!("give nodes the list {}", ca.renew_crl().map_err(Failure::setup)?.display());
     Ok(())
+}
+
+/// Issue a client's certificate for its own request, so that its key never leaves it
+#[derive(Debug, clap::Args)]
+pub(super) struct SignArgs {
+    /// The certificate request (PKCS #10), in PEM or DER
+    request: PathBuf,
+    /// The client's name, in place of the request's common name
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Directory of the CA
+    #[arg(long, value_name = "DIR", default_value = "verge-ca")]
+    ca: PathBuf,
+    /// Directory for the certificate
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    out: PathBuf,
+    /// Validity in days
+    #[arg(long, value_name = "N")]
+    days: Option<u32>,
+    /// File whose first line is the passphrase of the CA's key, if it is encrypted
+    #[arg(long, value_name = "FILE")]
+    key_passphrase_file: Option<PathBuf>,
+}
+
+pub(super) fn sign(args: &SignArgs) -> Result<(), Failure> {
+    let ca = CaFolder { dir: &args.ca, key_passphrase_file: args.key_passphrase_file.as_deref() };
+    let validity = args.days.map_or_else(Validity::default, Validity::days);
+    let signed = ca.sign_request(&args.request, args.name.as_deref(), validity, &args.out);
+    let (name, path) = signed.map_err(Failure::setup)?;
+    println!("name         {name}");
+    println!("certificate  {}", path.display());
+    name_server_ca(&args.ca);
+    Ok(())
+}
+
+/// Says which CA a client needs to verify the nodes, since that is seldom the one of its own certificate.
+fn name_server_ca(ca_dir: &Path) {
+    match Some(ca_dir.join(SERVER_CA)).filter(|it| it.exists()) {
+        Some(path) => println!("its --ca     {}", path.display()),
+        None => println!(
+            "its --ca is the CA of the nodes' listeners; after `verge init DIR` that is DIR/ca/ca.pem"
+        ),
+    }
 }
 
 fn only(names: &[String]) -> Result<&str, Failure> {

@@ -10,8 +10,8 @@ use verge_tools::{bench, command as client, demo};
 
 use super::check::CheckArgs;
 use super::{
-    FEATURES, check, ctl, functions, import, init, manual, passwd, pki, rules, run, storage,
-    wait_for,
+    FEATURES, check, ctl, functions, import, init, manual, passwd, pki, release, rules, run,
+    storage, wait_for,
 };
 
 /// Whether this is the build of `make dist`, which links neither the demo nor the benchmark.
@@ -41,6 +41,9 @@ pub(super) enum Command {
     /// Create trial certificates for mesh nodes, servers and clients
     #[command(subcommand)]
     Pki(Pki),
+    /// Make release keys, and sign programs for a rollout
+    #[command(subcommand)]
+    Program(release::ReleaseCommand),
     /// Add, change or delete a user in the file for auth.users_file
     Passwd(passwd::PasswdArgs),
     /// Try an SQL rule without a node
@@ -70,6 +73,7 @@ pub(super) enum Pki {
     #[command(flatten)]
     Released(pki::PkiCommand),
     Crl(pki::CrlArgs),
+    Sign(pki::SignArgs),
 }
 
 /// The `verge` program. `give_back` makes its allocator return freed pages to the system.
@@ -87,6 +91,8 @@ fn dispatch(given: Command, give_back: fn()) -> Result<ExitCode, Failure> {
         Command::Import(command) => import::run(&command),
         Command::Pki(Pki::Released(command)) => pki::run(&command),
         Command::Pki(Pki::Crl(args)) => pki::renew_crl(&args),
+        Command::Pki(Pki::Sign(args)) => pki::sign(&args),
+        Command::Program(command) => release::run(&command),
         Command::Passwd(args) => passwd::run(&args),
         Command::Rules(command) => rules::run(&command),
         Command::Fn(args) => functions::run(&args),

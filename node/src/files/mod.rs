@@ -174,7 +174,7 @@ impl FileService {
     }
 
     /// A verified chunk; `None` if it is out of reach. Those up to `last` will be wanted too.
-    async fn chunk(self: &Arc<Self>, chunk: Chunk, last: u32) -> Option<Bytes> {
+    pub(crate) async fn chunk(self: &Arc<Self>, chunk: Chunk, last: u32) -> Option<Bytes> {
         let (ticket, (answer, waiting)) =
             (self.next_ticket.fetch_add(1, Ordering::Relaxed), oneshot::channel());
         self.requests.lock().insert(ticket, answer);

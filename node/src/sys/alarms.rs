@@ -7,8 +7,9 @@ use verge_model::UnixMillis;
 use verge_rules::{Event, Map, Value};
 
 use crate::admin::Admin;
+use crate::admin::alarms::{Episode, Raised};
 
-/// The active alarms by name, each with the time at which it began.
+/// Those of the alarms that only rules see that are active, each with the time at which it began.
 #[derive(Default)]
 pub(super) struct Alarms(BTreeMap<&'static str, UnixMillis>);
 
@@ -25,23 +26,32 @@ impl Alarms {
         ];
         let mut events = Vec::new();
         for (name, message, is_active) in alarms {
-            let mut fields: Vec<(&str, Value)> =
-                vec![("name", name.into()), ("message", message.into())];
-            let (event, since) = match self.0.get(name).copied() {
-                None if is_active => (Event::AlarmActivated, *self.0.entry(name).or_insert(now)),
-                Some(since) if !is_active => {
-                    self.0.remove(name);
-                    fields.push(("deactivated_at", (now.0 * 1_000).into()));
-                    (Event::AlarmDeactivated, since)
-                }
+            let (began, ended) = match self.0.get(name).copied() {
+                None if is_active => (*self.0.entry(name).or_insert(now), None),
+                Some(since) if !is_active => (self.0.remove(name).unwrap_or(since), Some(now)),
                 Some(_) | None => continue,
             };
-            // EMQX gives these times in microseconds.
-            fields.push(("activated_at", (since.0 * 1_000).into()));
-            let fields: Map =
-                fields.into_iter().map(|(name, value)| (name.into(), value)).collect();
-            events.push(Mail::Event(event, fields));
+            let alarm = Raised {
+                node: admin.node.node_id.clone(),
+                kind: name.into(),
+                message: message.into(),
+            };
+            events.push(Episode { alarm, began, ended });
         }
-        events
+        events.extend(admin.alarm_log().follow(admin.raised_alarms(), now));
+        events.into_iter().map(event).collect()
     }
+}
+
+fn event(Episode { alarm, began, ended }: Episode) -> Mail {
+    let texts = [("name", alarm.kind), ("message", alarm.message), ("node_id", alarm.node)];
+    let texts = texts.into_iter().map(|(name, text)| (name, Value::from(text.as_str())));
+    // EMQX gives these times in microseconds.
+    let times = [("deactivated_at", ended), ("activated_at", Some(began))];
+    let times = times.into_iter().filter_map(|(name, at)| Some((name, Value::from(at?.0 * 1_000))));
+    let fields: Map = texts.chain(times).map(|(name, value)| (name.into(), value)).collect();
+    Mail::Event(
+        if ended.is_some() { Event::AlarmDeactivated } else { Event::AlarmActivated },
+        fields,
+    )
 }

@@ -3,12 +3,11 @@
 use verge_mqtt_proto::{Packet, ReasonCode};
 
 use super::transports::recovers;
-use super::{CEILING, V5, publish, read_until, subscribe};
+use super::{V5, ceiling, publish, read_until, subscribe};
 use crate::bad_input::{Raw, packet, text};
 use crate::churn::{flood, kept};
 use crate::client::Client;
 use crate::node::Node;
-use crate::programs::output_of;
 use crate::site::Site;
 use crate::time::until;
 use crate::traffic::{Traffic, shards};
@@ -149,10 +148,7 @@ fn security_filters_of_many_sessions_end_at_the_ceiling_of_memory() {
 /// One case at a node with a low ceiling, which takes new clients afterwards.
 fn beside_traffic(what: &str, abuse: impl FnOnce(&Node, &mut Raw)) {
     let site = Site::new();
-    // The ceiling counts the program's code, of which a quick build has 12 MiB more resident.
-    let is_quick = output_of(&mut site.verge(["--version"])).contains("quick build");
-    let ceiling = if is_quick { "node.memory_bytes_max=108MiB" } else { CEILING };
-    let mut node = site.node("small").with([ceiling]).with(shards()).started();
+    let mut node = site.node("small").with([ceiling(&site)]).with(shards()).started();
     let traffic = Traffic::at(&node);
     abuse(&node, &mut Raw::connected_as(&node, V5, 0, "hoarder"));
     until("there is room", || Client::v5("late").try_connect(node.mqtt).is_ok());

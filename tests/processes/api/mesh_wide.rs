@@ -44,7 +44,7 @@ fn a_roadside_unit_lists_and_kicks_the_clients_of_another_region() {
     car.work_until("it is kicked", |car| !car.is_connected());
     assert_eq!(call(&here, "GET", "clients?node=nowhere", &Value::Null).0, 404);
     assert_eq!(call(&here, "GET", "clients?scope=mesh&page=11", &Value::Null).0, 400);
-    assert_eq!(call(&here, "POST", "drain?node=there", &json!({})).0, 400);
+    assert_eq!(call(&here, "POST", "backup?node=there", &json!({})).0, 400);
     there.kill();
     assert_eq!(list("clients?")["unanswered"][0]["node_id"], "there");
 }

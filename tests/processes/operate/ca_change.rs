@@ -2,9 +2,8 @@
 
 use std::fs;
 
-use super::desk::{applied, desk, unit, unit_with};
+use super::desk::{applied, desk, shell, unit, unit_with};
 use crate::node::{Node, linked};
-use crate::programs::{installed, output_of};
 use crate::site::Site;
 use crate::time::until;
 
@@ -20,10 +19,6 @@ fn desk_with_intermediates(site: &Site) -> Node {
         done";
     shell(site, script);
     desk(site, &["--ca", "ca"])
-}
-
-fn shell(site: &Site, script: &str) {
-    output_of(installed("sh").args(["-ec", script]).current_dir(site.path("")));
 }
 
 /// Returns when a linked unit has learnt of the new CA.

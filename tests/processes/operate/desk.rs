@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::node::{Node, linked};
 use crate::ports;
-use crate::programs::{self, output_of};
+use crate::programs::{self, installed, output_of};
 use crate::site::Site;
 use crate::time::until;
 
@@ -73,7 +73,13 @@ pub(super) fn status(desk: &Node, node: &Node) -> Value {
     found.unwrap_or_default()["status"].clone()
 }
 
-fn blank(site: &Site, name: &str) -> Node {
+/// Runs a script in the site's folder.
+pub(super) fn shell(site: &Site, script: &str) {
+    output_of(installed("sh").args(["-ec", script]).current_dir(site.path("")));
+}
+
+/// A node with an MQTT listener and the admin API, and no other options yet.
+pub(super) fn blank(site: &Site, name: &str) -> Node {
     let (admin, mqtt) = (ports::free(), ports::free());
     let mut node = Node::new(programs::verge(), name, &site.path(""), admin, mqtt);
     node.args(["run", "--listen", &format!("tcp://{mqtt}"), "--admin", &admin.to_string()]);

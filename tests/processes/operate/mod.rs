@@ -9,4 +9,7 @@ mod grants;
 mod leaves;
 mod moves;
 mod one_view;
+mod programs;
 mod seen;
+mod trust;
+mod units;

@@ -51,7 +51,9 @@ impl MeshCore {
         let own =
             own.and_then(|grant| Some(LinkFrame::Grant(postcard::to_stdvec(grant).ok()?).encode()));
         let is_new = std::mem::replace(&mut self.reviewed.own, own) != self.reviewed.own;
-        let verdicts = self.greeted.iter().map(|(peer, info)| (*peer, self.grants().review(info)));
+        // The link of a revoked node ends anyway, and it is no offender.
+        let admitted = self.greeted.iter().filter(|(peer, _)| !self.settings.is_revoked(**peer));
+        let verdicts = admitted.map(|(peer, info)| (*peer, self.grants().review(info)));
         for (peer, verdict) in verdicts.collect::<Vec<_>>() {
             for kind in LinkKind::ALL {
                 let via = self.fx.way(peer, kind).map(|way| way.via);

@@ -29,11 +29,17 @@ pub const DRAINED_PREFIX: &str = "node-drained/";
 #[doc(hidden)]
 pub const DELETED_GRANT_PREFIX: &str = "node-grant-deleted/";
 
-/// Whether a key has one of the three prefixes. A leaf has only a few of those.
+/// The start of the keys of what issuers record about each unit, beside its grant.
+#[doc(hidden)]
+pub const UNIT_PREFIX: &str = "node-record/";
+
+/// Whether a key has one of the four prefixes. A leaf has only a few of those.
 #[doc(hidden)]
 #[must_use]
 pub fn is_about_a_grant(key: &str) -> bool {
-    [GRANT_PREFIX, DRAINED_PREFIX, DELETED_GRANT_PREFIX].iter().any(|it| key.starts_with(it))
+    [GRANT_PREFIX, DRAINED_PREFIX, DELETED_GRANT_PREFIX, UNIT_PREFIX]
+        .iter()
+        .any(|it| key.starts_with(it))
 }
 
 /// The node whose grant in force a key is part of.

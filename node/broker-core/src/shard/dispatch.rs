@@ -99,6 +99,9 @@ impl Shard {
             ToShard::KeepAlive(client, secs, reply) => {
                 reply(set_options::change_of(self, &client, secs, now))
             }
+            ToShard::CountMovedSubscriptions(reply) => {
+                reply(self.sealed.subscriptions(|no| self.sessions.get(&no)))
+            }
             ToShard::RoutesKnown => unrouted::begin(self),
             ToShard::ReleaseQos0 => unrouted::release_qos0(self, now),
             ToShard::ContactDropped(node) => {

@@ -2,7 +2,8 @@
 //! their URLs.
 //!
 //! The last download of each URL is kept in the data directory, so a node that restarts without
-//! its backhaul still has it. A list is never replaced by an older or an unusable one.
+//! its backhaul still has it. A list is never replaced by an older or an unusable one. The newest
+//! lists for clients are kept there too, wherever they came from.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,6 +23,9 @@ const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How soon a failed download is repeated.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
+
+/// The file with the newest lists for clients.
+const KEPT_FILE: &str = "client-crls.pem";
 
 /// The owner of a [`Revocation`]: the TLS listeners, or the mesh's links.
 pub trait Subscriber: Send + Sync + 'static {
@@ -50,6 +54,8 @@ pub struct CrlWatch {
     requires_list: bool,
     /// Whether the lists came from the data directory, and may be old.
     is_due: bool,
+    /// Where the newest lists are kept, for clients.
+    kept_in: Option<PathBuf>,
 }
 
 #[derive(Clone)]
@@ -69,7 +75,13 @@ impl CrlWatch {
         let keys = ("tls.client_crl", "revocation.client_crl_urls");
         let mut this = Self::open(keys, &config.revocation.client_crl_urls, config, check)?;
         this.requires_list = config.revocation.missing_crl == Permission::Deny;
-        check.inspect(|check| this.give_to(check));
+        let path = this.kept_in.insert(config.node.data_dir.join(KEPT_FILE)).clone();
+        if let Some(check) = check {
+            this.give_to(check);
+            let read = || pem::read_lists(Setting { name: "node.data_dir", path: &path }, &[]);
+            let kept = path.exists().then(read).transpose().map_err(|it| it.to_string())?;
+            check.keep(&kept.unwrap_or_default());
+        }
         Ok(this)
     }
 
@@ -96,6 +108,7 @@ impl CrlWatch {
             refuses_stale: config.revocation.stale_crl == Permission::Deny,
             requires_list: false,
             is_due: false,
+            kept_in: None,
         };
         let unused = Revocation::new(Vec::new(), Lists::default());
         let check = check.unwrap_or(&unused);
@@ -117,7 +130,8 @@ impl CrlWatch {
 
     /// Keeps the subscriber's lists current. It never returns.
     pub async fn run(self, subscriber: Arc<dyn Subscriber>) {
-        tokio::join!(watch_file(self.file_key, Arc::clone(&subscriber)), self.download(subscriber));
+        let file = watch_file(self.file_key, self.kept_in.clone(), Arc::clone(&subscriber));
+        tokio::join!(file, self.download(subscriber));
     }
 
     /// The downloaded lists and the rule for stale ones apply to `check` from now on.
@@ -182,8 +196,8 @@ impl Download {
 }
 
 /// Reads the configured file when it changes, and reports lists that become stale.
-async fn watch_file(key: &'static str, subscriber: Arc<dyn Subscriber>) {
-    let (mut watch, mut stale) = (None::<FileWatch>, 0);
+async fn watch_file(key: &'static str, kept_in: Option<PathBuf>, subscriber: Arc<dyn Subscriber>) {
+    let (mut watch, mut stale, mut stored) = (None::<FileWatch>, 0, Arc::default());
     let mut looks = Looks::default();
     loop {
         looks.next().await;
@@ -207,6 +221,17 @@ async fn watch_file(key: &'static str, subscriber: Arc<dyn Subscriber>) {
                 Err(error) => {
                     tracing::error!(%error, "revocation list not reloaded; the previous one stays in effect");
                 }
+            }
+        }
+        let kept = check.as_ref().and_then(|check| check.kept());
+        let kept = kept.filter(|it| !it.is_empty() && !Arc::ptr_eq(it, &stored));
+        if let Some((lists, path)) = kept.zip(kept_in.clone()) {
+            let text = lists.to_pem();
+            let store =
+                move || super::copy::keep(&path, text.as_bytes()).map_err(|it| it.to_string());
+            match web::blocking(store).await {
+                Ok(()) => stored = lists,
+                Err(error) => tracing::warn!(%error, "a revocation list was not stored"),
             }
         }
         let now_stale = check.map_or(0, |check| check.stale_issuers(now_secs()));

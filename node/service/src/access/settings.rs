@@ -89,7 +89,7 @@ impl Issuers {
         self.current.get().and_then(|current| current()).or_else(|| self.initial.clone())
     }
 
-    fn check(&self, setting: &Setting) -> Result<(), String> {
+    pub(crate) fn check(&self, setting: &Setting) -> Result<(), String> {
         if !self.names.contains(&setting.issuer) {
             return Err("its issuer is not in settings.issuers".to_owned());
         }

@@ -335,6 +335,32 @@ impl Guard {
     }
 }
 
+/// The administrators that a change would lock out. [`ANONYMOUS`] is one if no other takes its place. It blocks.
+pub(crate) fn lost_administrators(before: &AdminAccess, after: &AdminAccess) -> Vec<String> {
+    // Each with its secret, or with the file of its password.
+    let administrators = |access: &AdminAccess| {
+        let keys = access
+            .api_keys
+            .iter()
+            .filter(|it| it.role == AdminRole::Administrator)
+            .filter_map(|it| {
+                let secret = Secret::load("", it.secret_file.as_deref(), it.secret_env.as_deref());
+                Some((it.name.clone(), secret.ok()??.expose().trim().to_owned()))
+            });
+        let operators = access.operators.iter().filter(|it| it.role == AdminRole::Administrator);
+        let operators = operators.filter_map(|it| {
+            Some((it.name.clone(), access.users_file.as_ref()?.display().to_string()))
+        });
+        Vec::from_iter(keys.chain(operators))
+    };
+    let is_open = |access: &AdminAccess| access.api_keys.is_empty() && access.users_file.is_none();
+    let (had, has) = (administrators(before), administrators(after));
+    match (is_open(before), is_open(after)) {
+        (true, false) if has.is_empty() => vec![ANONYMOUS.to_owned()],
+        _ => had.into_iter().filter(|it| !has.contains(it)).map(|(name, _)| name).collect(),
+    }
+}
+
 /// Whether a proxy sent a request.
 #[must_use]
 pub fn is_forwarded(headers: &HeaderMap) -> bool {

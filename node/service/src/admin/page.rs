@@ -119,6 +119,13 @@ impl ApiError {
         Self { status, line: line.into() }
     }
 
+    /// Its cause.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn text(&self) -> &str {
+        &self.line
+    }
+
     /// A refusal with status 400.
     #[must_use]
     pub fn invalid(cause: impl ToString) -> Self {

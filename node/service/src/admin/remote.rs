@@ -50,7 +50,9 @@ const SERVING_MAX: usize = 16;
 const QUERY_PATH: &str = "/api/v1/query";
 
 /// The lists that other nodes may read, below `/api/v1/`.
-const READS: [&str; 25] = [
+const READS: [&str; 27] = [
+    "alarm-history",
+    "drain",
     "sites",
     "jobs",
     "things",
@@ -94,7 +96,7 @@ const SETTINGS: [&str; 11] = [
 ];
 
 /// Those that manage nodes.
-const FLEET: [&str; 3] = ["config", "grants", "join-tokens"];
+const FLEET: [&str; 5] = ["ca", "config", "grants", "join-tokens", "units"];
 
 /// Routes whose handlers decide which node may call them.
 const BETWEEN_NODES: &str = "/mesh/";
@@ -333,7 +335,7 @@ impl Remote {
     }
 
     /// Without `admin.peers`, any member may read lists. Kicks, traces, logs and SQL are then for
-    /// the issuers, since a roadside unit may be stolen. Without issuers, SQL, dead letters, logs, reloads and deletions are refused.
+    /// the issuers, since a roadside unit may be stolen. Without issuers, SQL, dead letters, logs, reloads, drains and deletions are refused.
     fn admits(&self, from: &NodeId, method: &Method, path: &str) -> bool {
         if path.starts_with(BETWEEN_NODES) {
             return true;
@@ -346,7 +348,8 @@ impl Remote {
             return self.issuers.contains(from) || (self.is_dev && FLEET.contains(&list));
         }
         let deletes = method == Method::DELETE && list != "traces";
-        if deletes || ["audit", "dead-letters", "logs", "reload"].contains(&list) {
+        let drains = list == "drain" && method != Method::GET;
+        if deletes || drains || ["audit", "dead-letters", "logs", "reload"].contains(&list) {
             return self.is_dev || self.issuers.contains(from);
         }
         let shows_payloads =
@@ -413,14 +416,14 @@ pub fn is_served(method: &Method, path: &str) -> bool {
         Method::GET => path == "/metrics" || list.is_some_and(|list| READS.contains(&list)),
         Method::POST => {
             path == QUERY_PATH
-                || matches!(list, Some("dead-letters" | "reload"))
+                || matches!(list, Some("dead-letters" | "drain" | "reload"))
                 || (list == Some("clients") && path.ends_with("/kick"))
         }
         Method::PUT => {
             list == Some("traces") || (list == Some("clients") && path.ends_with("/keepalive"))
         }
         Method::DELETE => {
-            matches!(list, Some("traces" | "subscriptions"))
+            matches!(list, Some("drain" | "traces" | "subscriptions"))
                 || path.starts_with("/api/v1/sessions/")
         }
         _ => false,
@@ -432,7 +435,7 @@ pub fn is_served(method: &Method, path: &str) -> bool {
 pub fn is_for_issuer(method: &Method, path: &str) -> bool {
     let list = list_of(path).unwrap_or_default();
     match *method {
-        Method::GET => list == "join-tokens" || path == "/api/v1/config",
+        Method::GET => matches!(list, "ca" | "join-tokens") || path == "/api/v1/config",
         // An upload is too large to pass on.
         Method::POST if list == "files" => false,
         Method::POST | Method::PUT | Method::DELETE => {
@@ -496,15 +499,16 @@ mod tests {
             (Method::POST, "/api/v1/clients/car/kick"),
             (Method::GET, "/api/v1/traces/car"),
             (Method::POST, QUERY_PATH),
+            (Method::POST, "/api/v1/drain"),
         ];
         let admitted = |config: &Config, from| {
             let (remote, _) = Remote::new(config, Box::new(|_, _| ()));
             requests.each_ref().map(|(method, path)| remote.admits(from, method, path))
         };
-        assert_eq!(admitted(&config, &road), [true, true, true, false]);
+        assert_eq!(admitted(&config, &road), [true, true, true, false, false]);
         config.settings.issuers = vec![office.clone()];
-        assert_eq!(admitted(&config, &road), [true, false, false, false]);
-        assert_eq!(admitted(&config, &office), [true; 4]);
+        assert_eq!(admitted(&config, &road), [true, false, false, false, false]);
+        assert_eq!(admitted(&config, &office), [true; 5]);
     }
 
     #[test]
@@ -516,7 +520,7 @@ mod tests {
             (Method::GET, "/api/v1/subscribe", false),
             (Method::POST, "/api/v1/rules", false),
             (Method::POST, "/api/v1/publish", false),
-            (Method::POST, "/api/v1/drain", false),
+            (Method::POST, "/api/v1/backup", false),
             (Method::DELETE, "/api/v1/members/a", false),
         ] {
             assert_eq!(is_served(&method, path), is_allowed, "{method} {path}");

@@ -1,6 +1,6 @@
 //! Asks an issuer for certificates, with a join token or with earlier certificates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -11,18 +11,24 @@ use verge_mesh::enrol::{OwnKey, Session, SessionError};
 use verge_mesh_proto::grants::Grant;
 use verge_mesh_proto::settings::Setting;
 use verge_model::{NodeId, Role};
+use verge_runtime::clock::instant;
 use verge_runtime::systemd;
 
 use super::layer::{Layer, Wanted};
 use super::revisions::{History, REVISION_PREFIX};
-use super::state::{CA, Enrolment, LISTENER_CERT, MESH_CERT, SETTINGS, Trial};
+use super::state::{CA, Enrolment, LISTENER_CERT, MESH_CERT, RECORD, SETTINGS, Trial};
 use super::token::Token;
-use super::{Cause, Fleet, FleetError, Managed};
+use super::units::contact::own_keys;
+use super::{Cause, Fleet, FleetError, Managed, origin};
 
 /// The first and the longest pause between attempts to enrol.
 const RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(20));
 
-/// In postcard, as are the next three. Add variants and fields only at the end.
+/// After a long wait, as for approval, the pause is a tenth of that, up to this.
+const LONG_PAUSE_MAX: Duration = Duration::from_secs(300);
+
+/// In postcard, as are the next three. Add variants and fields only at the end. The unit's own copy of its
+/// record follows a request.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) node: NodeId,
@@ -36,6 +42,8 @@ pub(super) enum Proof {
     Token(String),
     /// The mesh chain, and the hosts of the listeners' certificate.
     Certificates(Vec<u8>, Vec<String>),
+    /// The name and the secret of a batch. A request under that name leaves the unit's to the issuer.
+    Batch(NodeId, String),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -43,6 +51,8 @@ pub(super) enum Answer {
     Granted(Box<Credentials>),
     Refused(String),
     Deferred(String),
+    /// To a unit of a batch.
+    Named(NodeId, Box<Credentials>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -56,7 +66,15 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    pub(super) fn write_certificates(&self, managed: &Managed) -> Result<(), FleetError> {
+    pub(super) fn write_certificates(
+        &self,
+        managed: &Managed,
+        node: &NodeId,
+    ) -> Result<(), FleetError> {
+        let own = self.settings.iter().filter(|it| own_keys(node).contains(&it.key));
+        managed
+            .dir
+            .write(RECORD, &postcard::to_stdvec(&Vec::from_iter(own)).map_err(Cause::from)?)?;
         managed.dir.write(CA, self.authorities.as_bytes())?;
         // The mesh's comes last, because it decides whether the node asks again.
         let Some([mesh, listener]) = &self.chains else { return Ok(()) };
@@ -71,7 +89,7 @@ impl Credentials {
         token: &Token,
         addresses: Vec<String>,
     ) -> Result<(), FleetError> {
-        self.write_certificates(managed)?;
+        self.write_certificates(managed, &token.node)?;
         let Self { grant, defaults, settings, .. } = self;
         managed.dir.write(SETTINGS, &postcard::to_stdvec(&settings).map_err(Cause::from)?)?;
         let mut history = History::default();
@@ -96,6 +114,7 @@ impl Credentials {
                 addresses,
                 grant,
                 defaults,
+                origin: Some(origin::of(&managed.dir)),
             });
         })
     }
@@ -104,15 +123,14 @@ impl Credentials {
 /// Enrols a node before its start. Unless it has a certificate, it waits until the issuer can be reached.
 pub(super) fn enrol(managed: &Managed, own: &Loaded, token_file: &Path) -> Result<(), FleetError> {
     let (token, config, addresses) = (Token::read(token_file)?, &own.config, seeds(&own.config));
-    if own.sources.contains_key("node.id") && config.node.id != token.node {
-        return Err(FleetError::OtherNode(token.node, config.node.id.clone()));
-    }
-    let (key, mut pause, mut told) = (managed.dir.key()?, RETRY.0, String::new());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let credentials = runtime.map_err(Cause::from)?.block_on(async {
+    let name = if own.sources.contains_key("node.id") { &config.node.id } else { &token.node };
+    let (key, mut pause, mut told) = (key_for(managed, &token, name)?, RETRY.0, String::new());
+    let (runtime, began) =
+        (tokio::runtime::Builder::new_current_thread().enable_all().build(), instant());
+    let (node, credentials) = runtime.map_err(Cause::from)?.block_on(async {
         loop {
             systemd::still_starting();
-            let error = match redeem(&token, config.node.role, &key, &addresses).await {
+            let error = match redeem(&token, name, config.node.role, &key, &addresses).await {
                 Err(error) if !is_final(&error) && !has_own_certificate(config) => {
                     error.to_string()
                 }
@@ -122,11 +140,25 @@ pub(super) fn enrol(managed: &Managed, own: &Loaded, token_file: &Path) -> Resul
             if std::mem::replace(&mut told, error) != told {
                 eprintln!("waiting to enrol: {told}");
             }
-            tokio::time::sleep(pause.mul_f64(0.5 + rand::random::<f64>())).await;
+            let long = (began.elapsed() / 10).min(LONG_PAUSE_MAX);
+            let until = instant() + pause.max(long).mul_f64(0.5 + rand::random::<f64>());
+            while instant() < until {
+                tokio::time::sleep(RETRY.1.min(until.saturating_duration_since(instant()))).await;
+                systemd::still_starting();
+            }
             pause = (pause * 2).min(RETRY.1);
         }
     })?;
-    credentials.install(managed, &token, addresses)
+    credentials.install(managed, &Token { node, ..token }, addresses)
+}
+
+/// The key with which a node that has not enrolled asks for a name.
+fn key_for(managed: &Managed, token: &Token, name: &NodeId) -> Result<OwnKey, FleetError> {
+    if *name != token.node && !token.is_batch {
+        return Err(FleetError::OtherNode(token.node.clone(), name.clone()));
+    }
+    origin::renew_key(&managed.dir, token)?;
+    managed.dir.key()
 }
 
 /// Whether a node has a hand-made certificate, with which it runs until it has enrolled.
@@ -144,12 +176,12 @@ pub(super) async fn enrol_later(fleet: &Fleet) {
         let hash = token.as_ref().ok().map(Token::hash);
         let attempt = async {
             let token = token?;
-            if token.node != config.node.id {
-                return Err(FleetError::OtherNode(token.node, config.node.id.clone()));
-            }
-            let given =
-                redeem(&token, config.node.role, &managed.dir.key()?, &seeds(config)).await?;
-            given.install(managed, &token, seeds(config)).map(|()| managed.restart())
+            let (name, role) = (&config.node.id, config.node.role);
+            let key = key_for(managed, &token, name)?;
+            let (node, given) = redeem(&token, name, role, &key, &seeds(config)).await?;
+            given
+                .install(managed, &Token { node, ..token }, seeds(config))
+                .map(|()| managed.restart())
         };
         if hash.is_none() || hash != refused {
             let outcome = attempt.await;
@@ -161,19 +193,21 @@ pub(super) async fn enrol_later(fleet: &Fleet) {
     }
 }
 
+/// `name` is the token's, or the node's own for a batch. Returns the name that it has got.
 pub(super) async fn redeem(
     token: &Token,
+    name: &NodeId,
     role: Role,
     key: &OwnKey,
     addresses: &[String],
-) -> Result<Credentials, FleetError> {
-    let request = Request {
-        node: token.node.clone(),
-        is_cloud: role == Role::Cloud,
-        proof: Proof::Token(token.secret.clone()),
+) -> Result<(NodeId, Credentials), FleetError> {
+    let proof = match token.is_batch {
+        true => Proof::Batch(token.node.clone(), token.secret.clone()),
+        false => Proof::Token(token.secret.clone()),
     };
+    let request = Request { node: name.clone(), is_cloud: role == Role::Cloud, proof };
     let issuers = std::slice::from_ref(&token.issuer);
-    ask((addresses, issuers), &|session| session.peer_by_pin(&token.pin), key, &request).await
+    ask((addresses, issuers), &|session| session.peer_by_pin(&token.pin), key, &request, &[]).await
 }
 
 type Identify<'a> = &'a dyn Fn(&Session) -> Result<NodeId, SessionError>;
@@ -184,8 +218,10 @@ pub(super) async fn ask(
     identify: Identify<'_>,
     key: &OwnKey,
     request: &Request,
-) -> Result<Credentials, FleetError> {
-    let (request, mut errors) = (postcard::to_stdvec(request).map_err(Cause::from)?, Vec::new());
+    own_record: &[u8],
+) -> Result<(NodeId, Credentials), FleetError> {
+    let bytes = [&postcard::to_stdvec(request).map_err(Cause::from)?, own_record].concat();
+    let (mut errors, mut tried) = (Vec::new(), BTreeSet::new());
     for address in addresses {
         let found = tokio::net::lookup_host(address).await.map_err(|error| {
             errors.push(FleetError::Unanswered(
@@ -193,9 +229,11 @@ pub(super) async fn ask(
                 SessionError::Transport(error.to_string()),
             ));
         });
-        for addr in found.into_iter().flatten() {
-            match ask_at((addr, issuers), identify, key, &request).await {
-                Ok(credentials) => return Ok(credentials),
+        for addr in Vec::from_iter(found.into_iter().flatten().filter(|it| tried.insert(*it))) {
+            match ask_at((addr, issuers), identify, key, &bytes).await {
+                Ok((name, given)) => {
+                    return Ok((name.unwrap_or_else(|| request.node.clone()), given));
+                }
                 Err(error) => errors.push(error),
             }
         }
@@ -211,7 +249,7 @@ async fn ask_at(
     identify: Identify<'_>,
     key: &OwnKey,
     request: &[u8],
-) -> Result<Credentials, FleetError> {
+) -> Result<(Option<NodeId>, Credentials), FleetError> {
     let unanswered = |error| FleetError::Unanswered(addr.to_string(), error);
     let session = Session::open(addr).await.map_err(unanswered)?;
     let peer = identify(&session).map_err(unanswered)?;
@@ -220,7 +258,8 @@ async fn ask_at(
     }
     let answer = session.ask(key, request).await.map_err(unanswered)?;
     match postcard::from_bytes(&answer).map_err(Cause::from)? {
-        Answer::Granted(credentials) => Ok(*credentials),
+        Answer::Granted(credentials) => Ok((None, *credentials)),
+        Answer::Named(name, credentials) => Ok((Some(name), *credentials)),
         Answer::Refused(why) => Err(FleetError::Refused(peer, why)),
         Answer::Deferred(why) => Err(FleetError::Deferred(peer, why)),
     }

@@ -16,18 +16,24 @@ use verge_runtime::clock::wall;
 use verge_runtime::idle::Pace;
 
 use super::layer::{Layer, Wanted};
+use super::program::{OFFER_PREFIX, update};
 use super::revisions::{History, Revision, is_live};
 use super::rollout::{ASK_PERIOD, Rank, Report, RolloutView, Verdict};
 use super::routes::ROLLOUT_PATH;
-use super::state::Trial;
+use super::state::{Failure, Trial};
 use super::status::ConfigState;
 use super::{Cause, Fleet, FleetError, Host, way_to};
+use crate::admin::guard::lost_administrators;
 use crate::admin::remote::Call;
 use crate::telemetry::LOG_VARIABLE;
 
 /// How soon a configuration that could not be applied is tried again, and a stopped rollout asked.
-const RETRY: Duration = Duration::from_secs(30);
+pub(super) const RETRY: Duration = Duration::from_secs(30);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Stands for a new program among the keys of a [`Preview`].
+#[doc(hidden)]
+pub const PROGRAM: &str = "the program";
 
 /// What a revision would do at one node.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -41,6 +47,12 @@ pub struct Preview {
     pub overridden: Vec<String>,
     /// Why the node cannot use it.
     pub error: Option<String>,
+    /// Why it cannot use an earlier change, for which this one will wait. Revocation lists do not wait.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked_by: Option<String>,
+    /// The administrators of its API whose credentials would stop working.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub locks_out: Vec<String>,
 }
 
 /// The way from the active layer to the wanted one.
@@ -57,7 +69,8 @@ pub(super) async fn run(fleet: &Fleet, host: &dyn Host) {
         return fleet.set_state(ConfigState::Local, None);
     }
     end_trial(fleet, host).await;
-    let (mut applied, mut looks) = (None, Pace::new(ASK_PERIOD));
+    update::end_trial(fleet, host).await;
+    let (mut applied, mut looks, mut progress) = (None, Pace::new(ASK_PERIOD), <_>::default());
     while !fleet.managed.is_restarting() {
         // An earlier revision may name the issuer whose later ones are refused.
         let is_behind = fleet.authority.refusal().is_some();
@@ -74,6 +87,17 @@ pub(super) async fn run(fleet: &Fleet, host: &dyn Host) {
             }
         };
         let pause = if report_failure(fleet, host).await { pause } else { ASK_PERIOD };
+        // A new program may be the cure for a configuration that has failed.
+        let pause = match fleet.config_state() {
+            ConfigState::Applied | ConfigState::Failed if !fleet.managed.is_restarting() => {
+                pause.min(update::step(fleet, host, &history, &mut progress).await)
+            }
+            ConfigState::Applied
+            | ConfigState::Failed
+            | ConfigState::Waiting
+            | ConfigState::Restarting
+            | ConfigState::Local => pause,
+        };
         let has_no_revision = pause == Duration::MAX && history.head().is_none();
         tokio::select! {
             revised = timeout(pause, fleet.revised.notified()) => {
@@ -96,23 +120,7 @@ async fn end_trial(fleet: &Fleet, host: &dyn Host) {
         .fleet
         .rejoin_timeout
         .0;
-    let rejoining = async {
-        loop {
-            sleep(ASK_PERIOD).await;
-            // No issuer waits for a new node, and any link brings it later revisions.
-            if issuer.is_none() && !host.linked().is_empty() {
-                return;
-            }
-            // No other node confirms that the issuer has rejoined, so it counts its own links.
-            let is_cut_off = issuer.as_ref() == Some(fleet.node())
-                && 2 * host.linked().len() <= peers
-                && peers > 0;
-            if !is_cut_off && tell((fleet, host), issuer.as_ref(), Report::Rejoined).await.is_some()
-            {
-                return;
-            }
-        }
-    };
+    let rejoining = rejoin((fleet, host), issuer.as_ref(), peers, Report::Rejoined);
     let kept = timeout(limit.0, rejoining).await.map(|()| {
         managed.update(|state| (state.good, state.trial, state.failure) = (layer, None, None))
     });
@@ -121,6 +129,43 @@ async fn end_trial(fleet: &Fleet, host: &dyn Host) {
         Ok(Err(error)) => managed.go_back(error.to_string()),
         Err(_) => managed.go_back(format!("it did not rejoin within {limit}")),
     }
+}
+
+/// Ends when the issuer has heard the report. `peers` were linked before the restart.
+pub(super) async fn rejoin(
+    (fleet, host): (&Fleet, &dyn Host),
+    issuer: Option<&NodeId>,
+    peers: usize,
+    report: Report,
+) {
+    loop {
+        sleep(ASK_PERIOD).await;
+        // No issuer waits for a new node, and any link brings it later revisions.
+        if issuer.is_none() && !host.linked().is_empty() {
+            return;
+        }
+        // No other node confirms that the issuer has rejoined, so it counts its own links.
+        let is_cut_off =
+            issuer == Some(fleet.node()) && 2 * host.linked().len() <= peers && peers > 0;
+        if !is_cut_off && tell((fleet, host), issuer, report.clone()).await.is_some() {
+            return;
+        }
+    }
+}
+
+/// A node's rank, and the time within which it is back from a restart, whatever comes of that.
+pub(super) fn turn_of(config: &Config) -> (Rank, Duration) {
+    let rank = if config.node.role == Role::Rsu { Rank::Unit } else { Rank::Server };
+    (
+        rank,
+        config
+            .shutdown
+            .deadline
+            .0
+            .0
+            .saturating_add(config.fleet.rejoin_timeout.0.0)
+            .saturating_mul(2),
+    )
 }
 
 /// Asks for a turn, and takes it. Returns when to ask again.
@@ -139,15 +184,7 @@ async fn restart_in_turn(
     if host.is_drained() || !report_failure(fleet, host).await {
         return ASK_PERIOD;
     }
-    let config = host.config();
-    let rank = if config.node.role == Role::Rsu { Rank::Unit } else { Rank::Server };
-    let within = config
-        .shutdown
-        .deadline
-        .0
-        .0
-        .saturating_add(config.fleet.rejoin_timeout.0.0)
-        .saturating_mul(2);
+    let (rank, within) = turn_of(&host.config());
     match tell(
         (fleet, host),
         None,
@@ -184,16 +221,21 @@ async fn restart_in_turn(
 async fn report_failure(fleet: &Fleet, host: &dyn Host) -> bool {
     let failure = fleet.managed.state.lock().failure.clone();
     let Some(failure) = failure.filter(|it| it.issuer.is_some()) else { return true };
-    let heard = tell((fleet, host), failure.issuer.as_ref(), Report::Failed(failure.cause)).await;
-    // That issuer may be gone for good.
-    let is_past =
-        failure.epoch != fleet.history.lock().epoch() && fleet.started_at.elapsed() > RETRY;
-    (heard.is_some() || is_past)
+    is_reported(fleet, host, &failure).await
         && fleet.managed.update(|it| it.failure.iter_mut().for_each(|it| it.issuer = None)).is_ok()
 }
 
+/// Tells its issuer of a failure. False if that is to be tried again.
+pub(super) async fn is_reported(fleet: &Fleet, host: &dyn Host, failure: &Failure) -> bool {
+    let heard =
+        tell((fleet, host), failure.issuer.as_ref(), Report::Failed(failure.cause.clone())).await;
+    // That issuer may be gone for good.
+    heard.is_some()
+        || failure.epoch != fleet.history.lock().epoch() && fleet.started_at.elapsed() > RETRY
+}
+
 /// Reports to `issuer`, or else to the first in reach that orders restarts.
-async fn tell(
+pub(super) async fn tell(
     (fleet, host): (&Fleet, &dyn Host),
     issuer: Option<&NodeId>,
     report: Report,
@@ -224,13 +266,26 @@ impl Fleet {
         if !self.managed.accepts {
             return Preview { overridden, ..Preview::default() };
         }
-        let active = self.managed.active.lock();
-        let checked = self.plan(&self.history().with(revision.clone()), &active).and_then(|plan| {
-            self.check_access(&plan, &revision.issuer)?;
+        let (active, history) = (self.managed.active.lock(), self.history());
+        let changed = history.clone().with(revision.clone());
+        let offer = format!("{OFFER_PREFIX}{}", std::env::consts::ARCH);
+        let program = match overridden.contains(&offer) {
+            true => update::wanted(self, &changed),
+            false => Ok(None),
+        };
+        let in_force = changed.value(&offer, |it| self.is_in(it));
+        let takes_offer = !self.managed.release_keys.is_empty()
+            && revision.edits.iter().any(|it| it.value.as_deref() == in_force);
+        let usable = |history: &History| {
+            let plan = self.plan(history, &active)?;
             plan.check(host).map(|()| plan)
+        };
+        let checked = usable(&changed).and_then(|plan| {
+            self.check_access(&plan, &revision.issuer)?;
+            Ok((plan, program?.is_some()))
         });
         match checked {
-            Ok(Plan { mut reloads, mut restarts, after, wanted, .. }) => {
+            Ok((Plan { mut reloads, mut restarts, before, after, wanted }, has_program)) => {
                 let meanwhile = wanted.without(&restarts, &active).values;
                 restarts.extend(
                     reloads
@@ -240,10 +295,28 @@ impl Fleet {
                 overridden.retain(|key| {
                     after.sources.get(key).is_some_and(|it| *it != MESH)
                         || key == "log.level" && has_variable
+                        || *key == offer && !takes_offer
                 });
-                Preview { reloads, restarts, overridden, error: None }
+                restarts.extend(has_program.then(|| PROGRAM.to_owned()));
+                let locks_out = lost_administrators(&before.admin.access, &after.admin.access);
+                Preview { reloads, restarts, overridden, locks_out, ..Preview::default() }
             }
-            Err(error) => Preview { error: Some(error.to_string()), ..Preview::default() },
+            Err(error) => {
+                let error = error.to_string();
+                // A change that sets the same value again is refused again.
+                let is_earlier = usable(&history).is_err_and(|it| it.to_string() == error)
+                    && !overridden.iter().any(|key| error.contains(key));
+                match is_earlier {
+                    true => {
+                        let lost = |Plan { before, after, .. }| {
+                            lost_administrators(&before.admin.access, &after.admin.access)
+                        };
+                        let locks_out = self.plan(&changed, &active).map(lost).unwrap_or_default();
+                        Preview { blocked_by: Some(error), locks_out, ..Preview::default() }
+                    }
+                    false => Preview { error: Some(error), ..Preview::default() },
+                }
+            }
         }
     }
 
@@ -256,7 +329,9 @@ impl Fleet {
 
     /// Answers a node's report, as its issuer.
     pub(super) fn order(&self, node: &NodeId, mut report: Report) -> Result<Verdict, FleetError> {
-        if let (Report::Waiting { rank, .. }, true) = (&mut report, node == self.node()) {
+        if let Report::Waiting { rank, .. } | Report::Program { rank, .. } = &mut report
+            && node == self.node()
+        {
             *rank = Rank::Issuer;
         }
         let (epoch, now) = (self.history.lock().epoch(), wall());
@@ -344,7 +419,7 @@ impl Fleet {
         Ok(())
     }
 
-    fn is_in(&self, target: &super::revisions::Target) -> bool {
+    pub(super) fn is_in(&self, target: &super::revisions::Target) -> bool {
         let node = &self.started_with.node;
         target.includes(node.id.as_str(), node.role.as_str(), &node.region)
     }

@@ -9,11 +9,12 @@ use verge_mesh::pem::expiry::Expiry;
 use verge_mesh::pki::Lifetime;
 use verge_mesh::{Links, MeshIdentity};
 use verge_mesh_proto::grants::Grant;
-use verge_model::Role;
+use verge_model::{NodeId, Role};
 use verge_runtime::clock::{instant, now_secs};
 use verge_runtime::files::{self, FileWatch, Looks};
 use verge_runtime::idle::{HEARTBEAT, Pace};
 
+use super::admission::Refusal;
 use super::applicant::{self, Credentials, Proof, Request};
 use super::state::Enrolment;
 use super::token::Token;
@@ -23,7 +24,7 @@ use super::{Cause, Fleet, FleetError, Host, trust};
 const RENEW_AT_PERCENT: i64 = 33;
 const LOOK: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(300);
-/// A node that has had no link or has refused settings for so long asks its issuer, since its grant or
+/// A node that has had no link to a server or has refused settings for so long asks its issuer, since its grant or
 /// the issuers may have changed.
 const UNLINKED_MAX: Duration = Duration::from_secs(5);
 /// The same for a node that has just enrolled, or that has lost its links and is refused by nobody. More likely,
@@ -43,6 +44,10 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
     let (mut linked_at, mut next_at, mut pause) = (instant(), instant(), LOOK);
     let (mut refused_token, mut fetched, mut was_linked) = (None, Vec::new(), false);
     let (mut looks, mut had_link, mut ups_when_linked) = (Pace::new(LOOK), false, 0);
+    let mut renewed_for = None;
+    if fleet.managed.state.lock().is_revoked {
+        host.set_revoked(true);
+    }
     fleet
         .started_with
         .fleet
@@ -59,6 +64,7 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
         else {
             return;
         };
+        remember_issuers(fleet, host, links.as_ref());
         let is_refusing = fleet.authority.refusal().is_some();
         let (ups, open) = links.as_ref().map_or((0, 0), |it| (it.stats().ups, it.links().len()));
         let can_wait = match was_linked {
@@ -67,15 +73,25 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
             false => fleet.managed.has_just_enrolled,
         };
         let patience = if can_wait { UNLINKED_MAX_LONG } else { UNLINKED_MAX };
-        let is_linked = fleet.issuer.is_some() || !host.linked().is_empty() && !is_refusing;
+        // Units that a restored issuer has forgotten still link to each other.
+        let is_server =
+            |it: &NodeId| fleet.grants.is_for_a_server(it.key()) || fleet.issuers().contains(it);
+        let is_linked =
+            fleet.issuer.is_some() || host.linked().iter().any(is_server) && !is_refusing;
         // The last look may be a heartbeat ago, but losing a link is input.
-        if std::mem::replace(&mut had_link, is_linked) || is_linked {
+        let was_just_linked = std::mem::replace(&mut had_link, is_linked);
+        if was_just_linked || is_linked {
             (linked_at, was_linked, ups_when_linked) = (instant(), true, ups);
+        }
+        // A node that is being retired still has its links.
+        if is_linked && !was_just_linked {
+            set_revoked(fleet, host, false);
         }
         let token_file = fleet.started_with.fleet.join_token_file.as_deref();
         let token = token_file.and_then(|it| Token::read(it).ok());
         let token = token.filter(|it| {
             it.node == enrolment.node
+                && !it.is_batch
                 && it.hash() != enrolment.token
                 && Some(it) != refused_token.as_ref()
         });
@@ -87,7 +103,14 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
         if announced != fetched && announced.iter().all(|it| *it == identity.authorities_pem()) {
             fetched.clone_from(&announced);
         }
+        let phased_out = trust::phased_out(fleet);
+        let is_phased_out = phased_out != renewed_for
+            && trust::is_phased_out(
+                fleet,
+                identity.authority_of(&identity.certificates()).as_deref(),
+            );
         let is_due = announced != fetched
+            || is_phased_out
             || is_regranted
             || links.as_ref().is_some_and(|it| is_postdated(&it.expiries(), now_secs()))
             || token.is_some()
@@ -103,7 +126,14 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
                 Err(error) => Err(error),
             };
             if outcome.is_ok() {
-                fetched = announced;
+                (fetched, renewed_for) = (announced, phased_out);
+            }
+            match &outcome {
+                Err(FleetError::Refused(_, why)) if *why == Refusal::RevokedNode.to_string() => {
+                    set_revoked(fleet, host, true);
+                }
+                Ok(()) => set_revoked(fleet, host, false),
+                Err(_) => {}
             }
             let is_refused = outcome.as_ref().is_err_and(applicant::is_final);
             refused_token = token.filter(|_| is_refused).or(refused_token);
@@ -114,6 +144,38 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
         }
         let soon = now_secs().saturating_add_unsigned(2 * HEARTBEAT.as_secs());
         looks.stay_awake_if(is_due || !is_linked || soon >= life.at_percent(RENEW_AT_PERCENT));
+    }
+}
+
+/// Keeps the issuers' addresses, for a time when no link can be made.
+fn remember_issuers(fleet: &Fleet, host: &dyn Host, links: Option<&Links>) {
+    let links = links.map(Links::links).unwrap_or_default();
+    let known = fleet.managed.state.lock().issuers.clone();
+    let address = |issuer: &NodeId| {
+        let linked = || links.iter().find(|it| it.peer == *issuer).map(|it| it.addr);
+        let announced = host
+            .member(issuer)
+            .and_then(|it| it.addr)
+            .filter(|it| it.port() != 0 && !it.ip().is_unspecified());
+        Some((issuer.clone(), announced.or_else(linked).or(known.get(issuer).copied())?))
+    };
+    let now = BTreeMap::from_iter(
+        fleet.issuers().iter().filter(|it| *it != fleet.node()).filter_map(address),
+    );
+    if now != known
+        && let Err(error) = fleet.managed.update(|state| state.issuers = now)
+    {
+        tracing::debug!(%error, "the issuers' addresses are not stored");
+    }
+}
+
+/// A revoked node takes no clients, since what it acknowledged would never leave it.
+pub(super) fn set_revoked(fleet: &Fleet, host: &dyn Host, is_revoked: bool) {
+    if fleet.managed.state.lock().is_revoked != is_revoked {
+        // Otherwise the next start asks again.
+        let _ = fleet.managed.update(|state| state.is_revoked = is_revoked);
+        fleet.managed.state.lock().is_revoked = is_revoked;
+        host.set_revoked(is_revoked);
     }
 }
 
@@ -129,26 +191,25 @@ async fn ask(
     let mut addresses: Vec<_> = linked.map(|it| it.addr.to_string()).collect();
     addresses.extend(applicant::seeds(&fleet.started_with));
     addresses.extend(enrolment.addresses.iter().cloned());
-    addresses.dedup();
+    addresses.extend(fleet.managed.state.lock().issuers.values().map(ToString::to_string));
     let proof = Proof::Certificates(identity.certificates(), enrolment.grant.hosts.clone());
     let request = Request { node: enrolment.node.clone(), is_cloud: role == Role::Cloud, proof };
-    match (token, fleet.issuer()) {
-        (Some(token), _) => applicant::redeem(token, role, &key, &addresses).await,
-        (None, Some(own)) => {
-            Ok(own.answer((fleet, host), &request, &key.public_key()).await.map_err(Cause::from)?)
-        }
+    let named = match (token, fleet.issuer()) {
+        (Some(token), _) => applicant::redeem(token, &token.node, role, &key, &addresses).await?,
+        (None, Some(own)) => own
+            .answer((fleet, host), &request, &key.public_key(), None, &[])
+            .await
+            .map_err(Cause::from)?,
         (None, None) => {
             let issuers: Vec<_> =
                 fleet.issuers().iter().filter(|it| !fleet.is_revoked(it)).cloned().collect();
-            applicant::ask(
-                (&addresses, &issuers),
-                &|it| trust::identify(fleet, identity, it),
-                &key,
-                &request,
-            )
-            .await
+            let identify = |it: &_| trust::identify(fleet, identity, it);
+            applicant::ask((&addresses, &issuers), &identify, &key, &request, &fleet.own_record())
+                .await?
         }
-    }
+    };
+    let (_, credentials) = named;
+    Ok(credentials)
 }
 
 async fn install(
@@ -157,7 +218,7 @@ async fn install(
     given: Credentials,
     token: Option<&Token>,
 ) -> Result<(), FleetError> {
-    given.write_certificates(&fleet.managed)?;
+    given.write_certificates(&fleet.managed, fleet.node())?;
     let mut after = Enrolment { grant: given.grant, ..before.clone() };
     if let Some(token) = token {
         (after.token, after.defaults) = (token.hash(), given.defaults);

@@ -27,6 +27,29 @@ pub enum FleetError {
     /// The token is another node's.
     #[error("the join token is for node '{0}', but this node is '{1}'")]
     OtherNode(NodeId, NodeId),
+    /// The directory is another unit's.
+    #[error(
+        "{dir}: this is the data directory of '{0}', and {1}. If it is a copy, empty it, and the node enrols anew; if it is that unit's own, remove the token's file",
+        dir = .2.display()
+    )]
+    OtherUnit(NodeId, super::origin::Stranger, PathBuf),
+    /// One name cannot be both.
+    #[error("'{0}' cannot be the name of a unit and of a batch: choose another")]
+    UnitAndBatch(NodeId),
+    /// There is nothing to approve.
+    #[error("no unit named '{0}' waits for approval")]
+    NotPending(NodeId),
+    /// An approval would have no effect.
+    #[error(
+        "the token with which '{0}' applied was replaced or deleted: retire it, and give the unit the present token"
+    )]
+    TokenGone(NodeId),
+    /// A program is not run.
+    #[error("the program is refused: {0}")]
+    Program(#[from] super::program::ProgramError),
+    /// Its file cannot be fetched.
+    #[error("the program's file is not in reach, or does not fit the cache")]
+    NoProgramFile,
     /// There is no address to enrol at.
     #[error("a join token needs the address of its issuer: give --join or mesh.join")]
     NoAddress,

@@ -1,13 +1,18 @@
 //! Enrols the first node of a mesh with its own CA.
 
+use verge_mesh::enrol::fingerprint;
 use verge_mesh::pki::{Occasion, Validity};
 use verge_mesh::{IdentityFiles, MeshIdentity};
 use verge_mesh_proto::grants::{GRANT_PREFIX, Grant};
+use verge_model::Role;
+use verge_runtime::clock::wall;
 
 use super::applicant::Credentials;
 use super::revisions::{BY_INIT, Edit, History};
 use super::state::{CA, KEY, MESH_CERT};
 use super::token::Token;
+use super::units::Invite;
+use super::units::record::{Holder, Part as _, Scope};
 use super::{Cause, FleetError, Issuer, Local, Managed};
 use crate::access::settings::{Issuers, Settings};
 
@@ -20,6 +25,20 @@ pub fn enrol_first_node(
     hosts: Vec<String>,
     edits: Vec<Edit>,
 ) -> Result<(), FleetError> {
+    found_mesh(local, hosts, edits, &[]).map(drop)
+}
+
+/// The same, with tokens for nodes of these roles, whose texts it returns. No earlier certificate is revoked.
+///
+/// # Errors
+/// As there.
+#[doc(hidden)]
+pub fn found_mesh(
+    local: impl Local,
+    hosts: Vec<String>,
+    edits: Vec<Edit>,
+    invites: &[(Invite, Role)],
+) -> Result<Vec<String>, FleetError> {
     let (managed, own) = Managed::open(Box::new(local))?;
     let (config, node, dir) = (&own.config, &own.config.node.id, &managed.dir);
     let issuer =
@@ -32,7 +51,7 @@ pub fn enrol_first_node(
         (node, &grant.hosts),
         (&key, None),
         validity,
-        Occasion::Enrolment,
+        Occasion::Renewal,
         None,
     )?;
     dir.write(MESH_CERT, chains[0].as_bytes())?;
@@ -50,6 +69,24 @@ pub fn enrol_first_node(
     let first = history.next(node.clone(), BY_INIT.to_owned(), edits);
     let mut changes: Vec<_> = first.iter().flat_map(|it| history.settings_for(it)).collect();
     changes.push((format!("{GRANT_PREFIX}{node}"), Some(grant.encode())));
+    let holder = Holder {
+        key: fingerprint(&key),
+        since: Some(wall()),
+        ca: issuer.ca().id().ok(),
+        ..Holder::default()
+    };
+    changes.push(holder.change(node));
+    let mut tokens = Vec::new();
+    for (invite, role) in invites {
+        let (token, invitation) = invite.make(node, identity.pin(), Scope::First);
+        let grant = Grant::new(*role, config.node.region.clone());
+        changes.push(invitation.change(&invite.name));
+        changes.extend(
+            (!token.is_batch)
+                .then(|| (format!("{GRANT_PREFIX}{}", invite.name), Some(grant.encode()))),
+        );
+        tokens.push(token.to_string());
+    }
     let signer = Settings::new(node.clone(), Issuers::new(config, Some(identity)), <_>::default());
     let settings = signer.sign(changes).map_err(Cause::from)?;
     let credentials = Credentials {
@@ -61,5 +98,7 @@ pub fn enrol_first_node(
     };
     credentials.install(&managed, &token, Vec::new())?;
     // Somebody watches this start, and there is nothing to go back to.
-    managed.update(|state| state.good = state.trial.take().unwrap_or_default().layer)
+    managed
+        .update(|state| state.good = state.trial.take().unwrap_or_default().layer)
+        .map(|()| tokens)
 }

@@ -26,10 +26,8 @@ impl Managed {
         let enrolment = &mut this.state.get_mut().enrolment;
         let token_file = config.fleet.join_token_file.filter(|_| enrolment.is_none());
         if token_file.is_some() {
-            let (token, addresses, defaults) = <_>::default();
             let grant = Grant::new(config.node.role, config.node.region);
-            *enrolment =
-                Some(Enrolment { node: config.node.id, token, addresses, grant, defaults });
+            *enrolment = Some(Enrolment::new(config.node.id, grant));
         }
         let loaded = this.configuration()?;
         let mut problems = problems(&loaded);

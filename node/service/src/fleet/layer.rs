@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use serde::{Deserialize, Serialize};
-use verge_config::fleet::LOCAL_KEYS;
+use verge_config::fleet::is_local;
 use verge_mesh::enrol::fingerprint;
 
 use super::FleetError;
@@ -41,7 +41,7 @@ impl Wanted {
             this.changed_by.entry(edit.key.clone()).or_default().insert(number);
         }
         for ((target, key), (_, edit)) in history.latest(u64::MAX) {
-            if includes(target) && !LOCAL_KEYS.contains(&key) {
+            if includes(target) && !is_local(key) {
                 values.extend(edit.value.as_deref().map(|value| (key, value)));
             }
         }

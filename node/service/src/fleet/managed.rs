@@ -7,11 +7,9 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::Command;
-use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, OnceLock};
 use std::thread::Builder;
 
 use parking_lot::Mutex;
@@ -24,9 +22,11 @@ use verge_runtime::command::Failure;
 use verge_storage::{Batch, Store};
 
 use super::layer::{FILE_MARK, Layer};
+use super::program::launcher;
 use super::revisions::FILE_PREFIX;
 use super::state::{CA, Dir, Enrolment, KEY, LISTENER_CERT, MESH_CERT, SETTINGS, STATE, State};
-use super::{Cause, FleetError, applicant};
+use super::token::Token;
+use super::{Cause, FleetError, applicant, origin};
 
 /// Names the exit status for a port that is in use, so that a supervisor can tell it from other errors.
 const PORT_IN_USE_VARIABLE: &str = "VERGE_PORT_IN_USE_STATUS";
@@ -56,6 +56,12 @@ pub struct Managed {
     /// Whether it enrolled at the start of this process.
     pub(super) has_just_enrolled: bool,
     pub(super) dir: Dir,
+    /// The file that this process was started from. After an upgrade the system cannot name it any more.
+    pub(super) program: PathBuf,
+    /// The hash of that program, once it was needed.
+    pub(super) own_hash: OnceLock<String>,
+    /// `fleet.release_keys`, from the node's own sources.
+    pub(super) release_keys: Vec<String>,
     pub(super) state: Mutex<State>,
     /// What is in effect from the mesh. The lock also orders changes of its files.
     pub(super) active: Mutex<Layer>,
@@ -73,6 +79,9 @@ impl Managed {
             accepts: false,
             has_just_enrolled: false,
             dir: Dir::of(&config.node.data_dir),
+            program: std::env::current_exe().unwrap_or_default(),
+            own_hash: OnceLock::new(),
+            release_keys: Vec::new(),
             state: Mutex::default(),
             active: Mutex::default(),
             restart: watch::Sender::new(false),
@@ -89,9 +98,7 @@ impl Managed {
         local: impl Local,
         serve: impl FnOnce(&Arc<Self>, Configuration) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        // After an upgrade, the running program's file has no name any more.
-        let program = std::env::current_exe().unwrap_or_default();
-        let this = Self::boot(Box::new(local), program.clone()).map_err(Failure::setup)?;
+        let this = Self::boot(Box::new(local)).map_err(Failure::setup)?;
         let outcome =
             this.configuration().map_err(Failure::setup).and_then(|config| serve(&this, config));
         let is_on_trial = this.state.lock().trial.as_ref().is_some_and(|it| it.has_begun);
@@ -107,8 +114,11 @@ impl Managed {
             }
             Ok(()) | Err(_) => {}
         }
+        if outcome.is_ok() || this.is_restarting() {
+            launcher::note_stop(&this.dir);
+        }
         if this.is_restarting() {
-            Err(replace_process(program))
+            Err(launcher::restart(&this.program))
         } else {
             outcome.map_err(with_port_status)
         }
@@ -149,6 +159,12 @@ impl Managed {
         store.commit(&[batch], true).map_err(Cause::from)?;
         fs::remove_file(self.dir.path(SETTINGS))
             .map_err(|it| FleetError::File(self.dir.path(SETTINGS), it))
+    }
+
+    /// Whether the node has learnt that it is revoked.
+    #[doc(hidden)]
+    pub fn is_revoked(&self) -> bool {
+        self.state.lock().is_revoked
     }
 
     /// Waits until the node is to drain and restart.
@@ -225,13 +241,16 @@ impl Managed {
         }
         let whole = loader.resolve(local.role());
         let Loaded { config, sources } = local.finish(loader)?;
-        Ok(Configuration { config, sources, added: whole?.added })
+        Configuration { config, sources, added: whole?.added }.with_added_checked()
     }
 
     /// Also returns what the local sources say, unchecked.
     pub(super) fn open(local: Box<dyn Local>) -> Result<(Self, Loaded), FleetError> {
-        let own = local.loader()?.finish(local.role())?;
+        let whole = local.loader()?.resolve(local.role())?;
+        let release_keys = whole.added.fleet.release_keys.clone();
+        let own = Loaded::from(whole);
         let mut this = Self {
+            release_keys: if local.role() == Role::Cloud { Vec::new() } else { release_keys },
             local: Some(local),
             accepts: own.config.fleet.accept_config,
             ..Self::fixed(&own.config)
@@ -259,8 +278,25 @@ impl Managed {
         }
     }
 
-    fn boot(local: Box<dyn Local>, program: PathBuf) -> Result<Arc<Self>, FleetError> {
+    /// Refuses the directory of another unit than the one that the token is for.
+    fn check_token(&self, own: &Config) -> Result<(), FleetError> {
+        let Some(enrolment) = self.state.lock().enrolment.clone() else { return Ok(()) };
+        let here = origin::of(&self.dir);
+        if let Some(Ok(token)) = own.fleet.join_token_file.as_deref().map(Token::read) {
+            origin::check(&enrolment, &token, &here).map_err(|why| {
+                FleetError::OtherUnit(enrolment.node, why, own.node.data_dir.clone())
+            })?;
+        }
+        // A full disk must not keep the node from starting.
+        let _ =
+            self.update(|it| it.enrolment.iter_mut().for_each(|it| it.origin = Some(here.clone())));
+        Ok(())
+    }
+
+    fn boot(local: Box<dyn Local>) -> Result<Arc<Self>, FleetError> {
         let (mut this, own) = Self::open(local)?;
+        launcher::launch(&this.dir, &this.release_keys, &this.program);
+        this.check_token(&own.config)?;
         let is_enrolled = this.state.get_mut().enrolment.is_some();
         if let Some(file) = own.config.fleet.join_token_file.as_deref().filter(|_| !is_enrolled) {
             match applicant::enrol(&this, &own, file) {
@@ -295,19 +331,12 @@ impl Managed {
         let watchdog = move || {
             if started.recv_timeout(limit.0) == Err(RecvTimeoutError::Timeout) {
                 watched.go_back(format!("it did not start within {limit}"));
-                std::process::exit(replace_process(program).status.into());
+                std::process::exit(launcher::restart(&watched.program).status.into());
             }
         };
         Builder::new().name("trial".into()).spawn(watchdog).map_err(Cause::from)?;
         Ok(this)
     }
-}
-
-/// Runs the program again under the same process id, so that it needs no supervisor.
-fn replace_process(program: PathBuf) -> Failure {
-    let mut args = std::env::args_os();
-    let error = Command::new(&program).arg0(args.next().unwrap_or_default()).args(args).exec();
-    Failure::failed(format!("cannot restart {}: {error}", program.display()))
 }
 
 fn with_port_status(failure: Failure) -> Failure {

@@ -6,13 +6,18 @@
 //! | module | purpose |
 //! |---|---|
 //! | `managed`, `state`, `inspect` | the configuration that a node starts with, and its files |
-//! | `token`, `applicant`, `issuer`, `attempts`, `first_node` | enrolment, at both ends |
+//! | `token`, `applicant`, `origin` | enrolment, at the new node |
+//! | `issuer`, `admission`, `attempts`, `first_node`, `token_file` | enrolment, at the issuer |
+//! | `units` | the record of each unit |
+//! | `trust` | revocation lists and authorities |
+//! | `program` | programs that go through the mesh |
 //! | `certificates` | the tasks that renew certificates and watch their files |
 //! | `draining` | the tasks that finish narrowing a grant |
 //! | `revisions`, `layer` | the mesh's configuration, and one node's share of it |
 //! | `apply`, `rollout` | the task that applies it, and the issuer's order of restarts |
 //! | `status`, `backhaul`, `routes` | what other nodes ask |
 
+mod admission;
 mod applicant;
 mod apply;
 mod attempts;
@@ -25,6 +30,9 @@ mod inspect;
 mod issuer;
 mod layer;
 mod managed;
+mod origin;
+#[doc(hidden)]
+pub mod program;
 mod released;
 pub mod revisions;
 mod rollout;
@@ -32,7 +40,10 @@ pub mod routes;
 mod state;
 pub mod status;
 mod token;
+mod token_file;
 mod trust;
+#[doc(hidden)]
+pub mod units;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -47,17 +58,20 @@ use verge_config::Config;
 use verge_config::fleet::GrantMode;
 use verge_config::internal::Configuration;
 use verge_mesh::Links;
+use verge_mesh::revocation::Lists;
 use verge_mesh_proto::grants::{
-    DRAINED_PREFIX, GRANT_PREFIX, Grant, Grants, is_about_a_grant, subject_of,
+    DRAINED_PREFIX, GRANT_PREFIX, Grant, Grants, UNIT_PREFIX, is_about_a_grant, subject_of,
 };
 use verge_mesh_proto::settings::{REVOKED_NODE_PREFIX, Setting};
 use verge_model::NodeId;
 use verge_runtime::clock::instant;
 
-pub use self::apply::Preview;
+#[doc(hidden)]
+pub use self::admission::NAME_DIGITS;
+pub use self::apply::{PROGRAM, Preview};
 pub use self::draining::Backlog;
 pub use self::error::{Cause, FleetError};
-pub use self::first_node::enrol_first_node;
+pub use self::first_node::{enrol_first_node, found_mesh};
 pub use self::inspect::{report_problems, unreadable_files};
 pub use self::issuer::Issuer;
 pub use self::layer::is_in_file_name;
@@ -65,7 +79,9 @@ pub use self::managed::{Local, Managed};
 use self::revisions::{History, REVISION_PREFIX};
 pub use self::rollout::RolloutView;
 pub use self::token::{TokenArgs, TokenView};
-use self::trust::{CA_PREFIX, CRL_PREFIX};
+use self::trust::{CA_PREFIX, CRL_PREFIX, PHASED_OUT_KEY};
+use self::units::Member;
+use self::units::record::Records;
 use crate::access::settings::{Change, Issuers};
 use crate::admin::remote::{Remote, Way};
 
@@ -74,6 +90,10 @@ pub const DELETED_GRANT_PREFIX: &str = verge_mesh_proto::grants::DELETED_GRANT_P
 
 /// The fingerprint of the present key of the node named after it, a space, and its enrolment in seconds since 1970.
 const KEY_PREFIX: &str = "node-key/";
+
+/// What an asynchronous method of a [`Host`] returns.
+#[doc(hidden)]
+pub type Task<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// What a program does for the fleet's tasks.
 pub trait Host: Send + Sync + 'static {
@@ -144,6 +164,57 @@ pub trait Host: Send + Sync + 'static {
         Box::pin(async { Some(Backlog::new()) })
     }
 
+    /// The nodes that its membership knows, with itself.
+    #[doc(hidden)]
+    fn members(&self) -> BTreeMap<NodeId, Member> {
+        BTreeMap::new()
+    }
+
+    /// One of those.
+    #[doc(hidden)]
+    fn member(&self, _node: &NodeId) -> Option<Member> {
+        None
+    }
+
+    /// What only a member has by its last report, and what waits for it here, by kind.
+    #[doc(hidden)]
+    fn holdings_of(&self, _node: &NodeId) -> Task<'_, BTreeMap<String, u64>> {
+        Box::pin(async { BTreeMap::new() })
+    }
+
+    /// A node's grant after changes in the form of the API.
+    #[doc(hidden)]
+    fn changed_grant(&self, _node: &NodeId, _changes: &serde_json::Value) -> Result<Grant, Cause> {
+        Err("this program signs no grants".into())
+    }
+
+    /// Like [`Self::publish`], for any thread.
+    #[doc(hidden)]
+    fn issue_settings(&self, _changes: Vec<Change>) -> Task<'_, Result<(), Cause>> {
+        Box::pin(async { Err("this program signs no settings".into()) })
+    }
+
+    /// Like [`Self::merge`], and ends when they are in force.
+    #[doc(hidden)]
+    fn store(&self, settings: Vec<Setting>) -> Task<'_, ()> {
+        self.merge(settings);
+        Box::pin(async {})
+    }
+
+    /// Refuses the clients that these lists revoke, until later lists replace them.
+    #[doc(hidden)]
+    fn keep_client_lists(&self, _lists: &Lists) {}
+
+    /// Takes no clients while it is revoked.
+    #[doc(hidden)]
+    fn set_revoked(&self, _is_revoked: bool) {}
+
+    /// A verified chunk of the mesh's file with this hash. Those up to `last` will be wanted too.
+    #[doc(hidden)]
+    fn file_chunk(&self, _file: &str, _number: u32, _last: u32) -> Task<'_, Option<bytes::Bytes>> {
+        Box::pin(async { None })
+    }
+
     /// Whether an operator has drained it, which a restart would undo.
     fn is_drained(&self) -> bool {
         false
@@ -169,6 +240,11 @@ pub struct Fleet {
     settings: Mutex<BTreeMap<String, Setting>>,
     history: Mutex<History>,
     revised: Notify,
+    /// Whether the listeners may lack a revocation list of the history.
+    lists_changed: Notify,
+    records: Mutex<Records>,
+    /// Orders this issuer's changes of those.
+    recording: tokio::sync::Mutex<()>,
     health: Mutex<status::Health>,
     backhaul: Mutex<backhaul::Backhaul>,
     revoked: Notify,
@@ -197,6 +273,9 @@ impl Fleet {
             settings: Mutex::default(),
             history: Mutex::default(),
             revised: Notify::new(),
+            lists_changed: Notify::new(),
+            records: Mutex::default(),
+            recording: <_>::default(),
             health: Mutex::default(),
             backhaul: Mutex::default(),
             revoked: Notify::new(),
@@ -205,7 +284,9 @@ impl Fleet {
         this.reconfigure(config);
         stored.iter().for_each(|setting| this.grants.apply(setting));
         this.apply(stored);
-        Ok(Arc::new(this))
+        let this = Arc::new(this);
+        this.issuer.iter().for_each(|it| _ = it.fleet.set(Arc::downgrade(&this)));
+        Ok(this)
     }
 
     /// Starts the thread of the tasks.
@@ -235,6 +316,8 @@ impl Fleet {
                     applicant::enrol_later(fleet),
                     draining::follow(fleet, host),
                     draining::confirm(fleet, host),
+                    trust::revoke_clients(fleet, host),
+                    units::contact::run(fleet, host),
                     status::sample(fleet),
                     backhaul::run(fleet),
                 )
@@ -261,6 +344,7 @@ impl Fleet {
     pub fn reconfigure(&self, config: &Configuration) {
         self.grants.configure(self.issuers(), config.fleet.grants == GrantMode::Enforce);
         self.health.lock().configure(config);
+        self.lists_changed.notify_one();
     }
 
     /// Takes verified settings.
@@ -274,6 +358,8 @@ impl Fleet {
             CRL_PREFIX,
             KEY_PREFIX,
             REVOKED_NODE_PREFIX,
+            UNIT_PREFIX,
+            PHASED_OUT_KEY,
         ];
         for setting in
             changed.iter().filter(|it| prefixes.iter().any(|prefix| it.key.starts_with(prefix)))
@@ -284,7 +370,9 @@ impl Fleet {
             if setting.key.starts_with(REVISION_PREFIX) {
                 self.history.lock().apply(&setting.key, setting.value.as_deref());
                 self.revised.notify_one();
+                self.lists_changed.notify_one();
             }
+            self.records.lock().apply(&setting.key, setting.value.as_deref());
         }
         let revokes =
             |key: &str| key.starts_with(CRL_PREFIX) || key.starts_with(REVOKED_NODE_PREFIX);
@@ -343,15 +431,36 @@ impl Fleet {
         self.settings.lock().get(&format!("{prefix}{node}"))?.value.clone()
     }
 
-    /// The settings that a node needs before its first link. A `leaf` gets no grants of other units.
-    fn first_settings(&self, leaf: Option<&NodeId>) -> Vec<Setting> {
-        let is_needed = |setting: &&Setting| {
-            let Some(leaf) = leaf.filter(|_| is_about_a_grant(&setting.key)) else { return true };
-            subject_of(&setting.key).is_some_and(|node| {
-                node == *leaf || setting.value.is_none() || self.grants.is_for_a_server(node.key())
-            })
+    /// The settings that a node needs before its first link, and its own record. A leaf gets no grants of other units.
+    fn first_settings(&self, node: &NodeId, is_leaf: bool) -> Vec<Setting> {
+        let own = units::contact::own_keys(node);
+        let is_needed = |setting: &&Setting| match &setting.key {
+            key if own.contains(key) => true,
+            key if key.starts_with(UNIT_PREFIX) => false,
+            key if is_leaf && is_about_a_grant(key) => subject_of(key).is_some_and(|other| {
+                other == *node
+                    || setting.value.is_none()
+                    || self.grants.is_for_a_server(other.key())
+            }),
+            _ => true,
         };
         self.settings.lock().values().filter(is_needed).cloned().collect()
+    }
+
+    /// This node's record and latest grant, as their issuers have signed them.
+    fn own_record(&self) -> Vec<u8> {
+        let stored = self.managed.dir.read(state::RECORD).ok().flatten().unwrap_or_default();
+        let mut own: Vec<Setting> = postcard::from_bytes(&stored).unwrap_or_default();
+        for setting in &mut own {
+            let later = self
+                .settings
+                .lock()
+                .get(&setting.key)
+                .filter(|it| it.stamp > setting.stamp)
+                .cloned();
+            later.into_iter().for_each(|it| *setting = it);
+        }
+        postcard::to_stdvec(&own).unwrap_or_default()
     }
 
     /// Whether a node is revoked by name.

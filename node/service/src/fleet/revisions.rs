@@ -9,9 +9,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+use verge_mesh::revocation::Lists;
 use verge_model::{NodeId, Role};
 use verge_runtime::clock::{rfc3339, wall};
 
+use super::program::OFFER_PREFIX;
 use crate::access::settings::Change;
 
 pub(super) const REVISION_PREFIX: &str = "config/";
@@ -74,7 +76,11 @@ pub struct Revision {
 
 /// The revisions that a node has.
 #[derive(Debug, Clone, Default)]
-pub struct History(BTreeMap<String, Arc<Revision>>);
+pub struct History {
+    revisions: BTreeMap<String, Arc<Revision>>,
+    /// The newest revocation lists of each authority in any of their files.
+    lists: Lists,
+}
 
 /// The latest edit of each key, with the number of its revision.
 pub(super) type Latest<'a> = BTreeMap<(&'a Target, &'a str), (u64, &'a Edit)>;
@@ -123,6 +129,15 @@ impl Edit {
     pub fn new(target: Target, key: &str, value: Option<&str>) -> Self {
         Self { target, key: key.to_owned(), value: value.map(str::to_owned) }
     }
+
+    /// The revocation lists that it sends, if it is of such a file.
+    fn lists(&self) -> Option<Lists> {
+        let text = self
+            .value
+            .as_ref()
+            .filter(|it| self.key.starts_with(FILE_PREFIX) && it.contains("X509 CRL"));
+        super::trust::parse(text?.as_bytes())
+    }
 }
 
 impl Revision {
@@ -137,8 +152,13 @@ impl Revision {
 
 impl History {
     pub(super) fn apply(&mut self, key: &str, value: Option<&[u8]>) {
-        match value.map(serde_json::from_slice) {
-            Some(Ok(revision)) => _ = self.0.insert(key.to_owned(), Arc::new(revision)),
+        match value.map(serde_json::from_slice::<Revision>) {
+            Some(Ok(revision)) => {
+                for lists in revision.edits.iter().filter_map(Edit::lists) {
+                    self.lists.keep_newest(&lists);
+                }
+                self.revisions.insert(key.to_owned(), Arc::new(revision));
+            }
             Some(Err(_)) | None => {
                 tracing::error!(key, "a revision of the configuration is not understood")
             }
@@ -146,19 +166,21 @@ impl History {
     }
 
     pub(super) fn with(mut self, revision: Revision) -> Self {
-        self.0.insert(revision.setting().0, Arc::new(revision));
+        self.revisions.insert(revision.setting().0, Arc::new(revision));
         self
     }
 
     /// The number of the latest revision, or 0; `None` while an earlier one is missing.
     #[must_use]
     pub fn head(&self) -> Option<u64> {
-        self.0.values().try_fold(0, |head, it| (it.revision <= head + 1).then_some(it.revision))
+        self.revisions
+            .values()
+            .try_fold(0, |head, it| (it.revision <= head + 1).then_some(it.revision))
     }
 
     /// The revisions that are kept whole, the latest first.
     pub fn recent(&self) -> impl Iterator<Item = &Revision> {
-        self.0.values().rev().map(|it| &**it).take_while(|it| it.revision > self.oldest())
+        self.revisions.values().rev().map(|it| &**it).take_while(|it| it.revision > self.oldest())
     }
 
     /// The values that are set.
@@ -171,7 +193,35 @@ impl History {
             .collect()
     }
 
-    /// The edits that restore the values after a revision; `None` if it is not kept.
+    /// The value of a key at a node, which `includes` describes.
+    pub(super) fn value(&self, key: &str, includes: impl Fn(&Target) -> bool) -> Option<&str> {
+        let latest = self.latest(u64::MAX).into_values().map(|(_, edit)| edit);
+        latest
+            .rev()
+            .filter(|it| it.key == key && includes(&it.target))
+            .find_map(|it| it.value.as_deref())
+    }
+
+    pub(super) fn revocation_lists(&self) -> &Lists {
+        &self.lists
+    }
+
+    /// Whether an edit sends a revocation list of which a later edition is known.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_later_list(&self, edit: &Edit) -> bool {
+        edit.lists().is_some_and(|it| self.lists.supersede(&it))
+    }
+
+    /// How many revocations, other than holds, a later list in an edit omits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn revocations_undone_by(&self, edit: &Edit) -> usize {
+        edit.lists().map_or(0, |it| self.lists.undone_by(&it))
+    }
+
+    /// The edits that restore the values after a revision; `None` if it is not kept. They leave programs
+    /// and later revocation lists as they are.
     #[must_use]
     pub fn back_to(&self, number: u64) -> Option<Vec<Edit>> {
         let then = (self.oldest()..=self.head()?).contains(&number).then(|| self.latest(number))?;
@@ -179,14 +229,20 @@ impl History {
             let value = then.get(&place).and_then(|it| it.1.value.clone());
             (value != now.value).then(|| Edit { value, ..now.clone() })
         });
-        Some(edits.collect())
+        Some(
+            edits
+                .filter(|it| !it.key.starts_with(OFFER_PREFIX) && !self.has_later_list(it))
+                .collect(),
+        )
     }
 
     /// The revision after the latest; `None` while one is missing. Without edits it only begins a rollout.
     #[must_use]
     pub fn next(&self, issuer: NodeId, by: String, edits: Vec<Edit>) -> Option<Revision> {
         let restarts = |it: &Edit| {
-            it.key == "listeners" || !it.key.starts_with(FILE_PREFIX) && !is_live(&it.key)
+            it.key == "listeners"
+                || it.key.starts_with(OFFER_PREFIX)
+                || !it.key.starts_with(FILE_PREFIX) && !is_live(&it.key)
         };
         let begins_rollout = edits.is_empty() || edits.iter().any(restarts);
         Some(Revision {
@@ -203,9 +259,12 @@ impl History {
     #[must_use]
     pub fn settings_for(&self, revision: &Revision) -> Vec<Change> {
         let latest = self.latest(self.oldest());
-        let old = self.0.values().take_while(|it| it.revision < self.oldest());
+        let old = self.revisions.values().take_while(|it| it.revision < self.oldest());
         let trimmed = old.filter_map(|old| {
-            let is_kept = |it: &&Edit| latest[&(&it.target, it.key.as_str())].0 == old.revision;
+            let is_kept = |it: &&Edit| {
+                latest[&(&it.target, it.key.as_str())].0 == old.revision
+                    || it.lists().is_some_and(|lists| self.lists.overlap(&lists))
+            };
             let edits: Vec<Edit> = old.edits.iter().filter(is_kept).cloned().collect();
             (edits.len() < old.edits.len()).then(|| Revision { edits, ..(**old).clone() }.setting())
         });
@@ -215,17 +274,18 @@ impl History {
     /// The revisions before the first that is missing.
     pub(super) fn until_gap(mut self) -> Self {
         let mut head = 0;
-        self.0.retain(|_, it| (it.revision <= head + 1).then(|| head = it.revision).is_some());
+        self.revisions
+            .retain(|_, it| (it.revision <= head + 1).then(|| head = it.revision).is_some());
         self
     }
 
     pub(super) fn edits(&self) -> impl Iterator<Item = (u64, &Edit)> {
-        self.0.values().flat_map(|it| it.edits.iter().map(|edit| (it.revision, edit)))
+        self.revisions.values().flat_map(|it| it.edits.iter().map(|edit| (it.revision, edit)))
     }
 
     /// Names the present rollout.
     pub(super) fn epoch(&self) -> u64 {
-        self.0.values().filter(|it| it.begins_rollout).count() as u64
+        self.revisions.values().filter(|it| it.begins_rollout).count() as u64
     }
 
     pub(super) fn latest(&self, upto: u64) -> Latest<'_> {
@@ -236,7 +296,7 @@ impl History {
     }
 
     fn oldest(&self) -> u64 {
-        self.0.values().next_back().map_or(0, |it| it.revision.saturating_sub(HISTORY_MAX))
+        self.revisions.values().next_back().map_or(0, |it| it.revision.saturating_sub(HISTORY_MAX))
     }
 }
 
@@ -297,6 +357,6 @@ pub(super) mod tests {
         let back = [("kept", Some("1")), ("new", None), ("x", Some("50"))];
         assert_eq!(history.back_to(50).unwrap(), back.map(|it| Edit::new(Target::All, it.0, it.1)));
         assert_eq!((history.back_to(49), history.back_to(151)), (None, None));
-        assert_eq!(history.0.values().map(|it| it.edits.len()).sum::<usize>(), 104);
+        assert_eq!(history.revisions.values().map(|it| it.edits.len()).sum::<usize>(), 104);
     }
 }

@@ -24,6 +24,13 @@ pub(crate) const ROLLOUT_PATH: &str = "/mesh/v1/rollout";
 /// Where an issuer asks under which grant a node has drained its backlog.
 pub(super) const DRAINED_PATH: &str = "/mesh/v1/drained";
 
+/// Where an issuer asks a unit for its own copy of its record, in postcard.
+pub(super) const RECORD_PATH: &str = "/mesh/v1/record";
+
+/// Where an issuer tells a node that it is about to revoke it.
+#[doc(hidden)]
+pub const RETIRED_PATH: &str = "/mesh/v1/retired";
+
 type Parts = State<(Arc<Fleet>, Arc<dyn Host>)>;
 
 /// The calling node, which only a request over a link has.
@@ -35,6 +42,8 @@ pub fn routes(fleet: Arc<Fleet>, host: Arc<dyn Host>) -> Router {
         .route(PREVIEW_PATH, post(preview).layer(DefaultBodyLimit::max(BODY_BYTES_MAX)))
         .route(ROLLOUT_PATH, post(rollout))
         .route(DRAINED_PATH, get(drained))
+        .route(RECORD_PATH, get(record))
+        .route(RETIRED_PATH, post(retired))
         .with_state((fleet, host))
 }
 
@@ -65,6 +74,20 @@ async fn rollout(
 
 async fn drained(State((fleet, _)): Parts) -> Json<Option<u64>> {
     Json(fleet.health.lock().drained)
+}
+
+async fn record(State((fleet, _)): Parts, peer: Peer) -> Result<Vec<u8>, ApiError> {
+    let issuer = peer.filter(|it| fleet.issuers().contains(it));
+    issuer
+        .map(|_| fleet.own_record())
+        .ok_or_else(|| forbidden("the caller is not in settings.issuers"))
+}
+
+async fn retired(State((fleet, host)): Parts, peer: Peer) -> Result<(), ApiError> {
+    let issuer = peer.filter(|it| fleet.issuers().contains(it));
+    issuer
+        .map(|_| super::certificates::set_revoked(&fleet, &*host, true))
+        .ok_or_else(|| forbidden("the caller is not in settings.issuers"))
 }
 
 fn forbidden(why: &str) -> ApiError {

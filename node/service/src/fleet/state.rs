@@ -6,11 +6,15 @@
 //! | `node.key`, `mesh.pem`, `listener.pem`, `ca.pem` | the key, its two chains, and the mesh's authorities |
 //! | `settings` | the settings of an enrolment, until the store has them |
 //! | `files/` | the files of the mesh's configuration |
-//! | `tokens.json` | an issuer's join tokens |
+//! | `record` | the unit's grant and record as its issuer has signed them, for an issuer that is restored |
+//! | `node.key.for` | the token and the directory that the key was made for |
+//! | `program.json`, `programs/` | the programs that have come through the mesh |
+//! | `tokens.json` | the join tokens of an earlier release, until they are replicated |
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
+use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
@@ -30,6 +34,7 @@ pub(super) const MESH_CERT: &str = "mesh.pem";
 pub(super) const LISTENER_CERT: &str = "listener.pem";
 pub(super) const CA: &str = "ca.pem";
 pub(super) const SETTINGS: &str = "settings";
+pub(super) const RECORD: &str = "record";
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -39,6 +44,10 @@ pub(super) struct State {
     pub(super) good: Layer,
     pub(super) trial: Option<Trial>,
     pub(super) failure: Option<Failure>,
+    /// Where each issuer was last known to be.
+    pub(super) issuers: BTreeMap<NodeId, SocketAddr>,
+    /// Whether an issuer has said that this node is revoked.
+    pub(super) is_revoked: bool,
     /// At an issuer.
     pub(super) rollout: Rollout,
 }
@@ -53,6 +62,16 @@ pub(super) struct Enrolment {
     pub(super) grant: Grant,
     /// Whom the node trusts, unless its configuration says otherwise.
     pub(super) defaults: BTreeMap<String, String>,
+    /// The [origin](super::origin) of the directory; earlier releases record none.
+    #[serde(default)]
+    pub(super) origin: Option<String>,
+}
+
+impl Enrolment {
+    pub(super) fn new(node: NodeId, grant: Grant) -> Self {
+        let (token, addresses, defaults, origin) = <_>::default();
+        Self { node, token, addresses, grant, defaults, origin }
+    }
 }
 
 /// A configuration that is kept only if the node starts and rejoins with it.
@@ -113,6 +132,11 @@ impl Dir {
         made.and_then(|()| crate::access::copy::keep(&path, bytes))
             .and_then(|()| File::open(parent)?.sync_all())
             .map_err(|error| FleetError::File(path.clone(), error))
+    }
+
+    pub(super) fn remove(&self, name: &str) -> Result<(), FleetError> {
+        let removed = self.path(name).exists().then(|| fs::remove_file(self.path(name)));
+        removed.transpose().map(drop).map_err(|error| FleetError::File(self.path(name), error))
     }
 
     pub(super) fn load<T: DeserializeOwned + Default>(&self, name: &str) -> Result<T, FleetError> {

@@ -14,13 +14,15 @@ use verge_mesh::pki::Lifetime;
 use verge_model::{Role, UnixMillis};
 use verge_runtime::clock::{instant, now_secs, rfc3339, wall};
 
+use super::program::launcher;
 use super::rollout::Askers;
 use super::state::{LISTENER_CERT, MESH_CERT};
 use super::{Fleet, FleetError, Host, certificates};
 use crate::admin::metrics::Families;
+use crate::version::Build;
 
 /// The kinds of alarm that a node raises about itself.
-const KINDS: [&str; 16] = [
+const KINDS: [&str; 17] = [
     "backlog",
     "certificate",
     "config",
@@ -30,6 +32,7 @@ const KINDS: [&str; 16] = [
     "listeners",
     "memory",
     "position",
+    "program",
     "queue",
     "radio",
     "region",
@@ -73,6 +76,42 @@ pub enum ConfigState {
     Failed,
     /// It takes none.
     Local,
+}
+
+/// How far a node is with the program that the mesh offers it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum ProgramState {
+    /// It runs that, or none is offered.
+    #[default]
+    Current,
+    /// It waits for its turn.
+    Waiting,
+    /// It fetches the file.
+    Fetching,
+    /// It has not rejoined with the new program yet.
+    Restarting,
+    /// It refuses that, or has gone back.
+    Failed,
+    /// It takes no programs.
+    Off,
+}
+
+/// The program that a node runs.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct ProgramStatus {
+    /// The commit that it was built from.
+    pub commit: String,
+    /// Its cargo features.
+    pub features: Vec<String>,
+    /// Its architecture.
+    pub architecture: String,
+    /// Its hash if it has come through the mesh; `null` for the installed one.
+    pub sha256: Option<String>,
+    /// How far the node is with a later one.
+    pub state: ProgramState,
 }
 
 /// One node's state.
@@ -119,6 +158,12 @@ pub struct Status {
     /// Whether it has `v2x.topics`; `null` if it serves no clients.
     #[serde(default)]
     pub reads_v2x: Option<bool>,
+    /// Earlier releases say only their version.
+    #[serde(default)]
+    pub program: Option<ProgramStatus>,
+    /// The id of the authority that has signed its mesh certificate. Earlier releases name none.
+    #[serde(default)]
+    pub ca: Option<String>,
     /// What is wrong.
     pub alarms: Vec<Alarm>,
 }
@@ -176,6 +221,8 @@ pub(super) struct Health {
     pub(super) certificate_files: [Vec<PathBuf>; 3],
     config_hash: String,
     config: (ConfigState, Option<String>),
+    program: ProgramState,
+    program_trouble: Option<String>,
     /// What fails about certificates, and why.
     troubles: BTreeMap<&'static str, String>,
     cpu_percent: f64,
@@ -221,8 +268,20 @@ impl Fleet {
         alarms.extend(self.alarms(expiries));
         let expiry = expiries.iter().map(|it| it.not_after.max(0).cast_unsigned()).min();
         let config_revision = self.managed.state.lock().good.revision;
+        let ca = self.authority.identity().and_then(|it| it.authority_of(&it.certificates()));
+        let Build { commit, features } = crate::version::build().cloned().unwrap_or_default();
+        let takes_programs = self.managed.accepts && !self.managed.release_keys.is_empty();
         let health = self.health.lock();
+        let program = ProgramStatus {
+            commit,
+            features,
+            architecture: std::env::consts::ARCH.to_owned(),
+            sha256: launcher::running(),
+            state: if takes_programs { health.program } else { ProgramState::Off },
+        };
         Status {
+            program: Some(program),
+            ca,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             at_ms: wall().0,
             uptime_secs: self.started_at.elapsed().as_secs(),
@@ -248,7 +307,7 @@ impl Fleet {
     /// The warnings for `/readyz`. Anybody may read those, so they quote no configuration and no topic.
     pub fn warnings(&self, expiries: &[Expiry]) -> Vec<String> {
         let line = |Alarm { alarm, message }| match &*alarm {
-            "config" | "grant" => format!("{alarm}: see `verge ctl alarms`"),
+            "config" | "grant" | "program" => format!("{alarm}: see `verge ctl alarms`"),
             _ => format!("{alarm}: {message}"),
         };
         let mut lines: Vec<String> = self.alarms(expiries).into_iter().map(line).collect();
@@ -305,6 +364,18 @@ impl Fleet {
         }
     }
 
+    pub(super) fn config_state(&self) -> ConfigState {
+        self.health.lock().config.0
+    }
+
+    pub(super) fn set_program(&self, state: ProgramState, cause: Option<String>) {
+        let mut health = self.health.lock();
+        if cause.is_some() && cause != health.program_trouble {
+            tracing::error!(cause, "the mesh's program is not run");
+        }
+        (health.program, health.program_trouble) = (state, cause);
+    }
+
     /// Raises or clears a certificate alarm.
     pub(super) fn note(&self, what: &'static str, outcome: Result<(), FleetError>) {
         let troubles = &mut self.health.lock().troubles;
@@ -340,6 +411,7 @@ impl Fleet {
         alarms.extend(
             health.config.1.iter().cloned().chain(stopped).map(|it| Alarm::new("config", it)),
         );
+        alarms.extend(health.program_trouble.iter().map(|it| Alarm::new("program", it)));
         alarms.extend(self.authority.refusal().map(|it| Alarm::new("settings", it)));
         alarms.extend(
             self.grants

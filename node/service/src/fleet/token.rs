@@ -1,21 +1,20 @@
-//! Join tokens: their text, and what their issuer keeps of them.
+//! The text of join tokens.
 
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use utoipa::ToSchema;
 use verge_mesh::enrol::fingerprint;
-use verge_model::{NodeId, UnixMillis};
-use verge_runtime::clock::rfc3339;
+use verge_model::NodeId;
 use verge_runtime::files::read_text;
 
 use super::FleetError;
-use super::issuer::Refusal;
 
 const VERSION: &str = "verge1";
+const BATCH_VERSION: &str = "verge1b";
 const FILE_BYTES_MAX: u64 = 4_096;
 const SECRET_BYTES: usize = 24;
 
@@ -26,26 +25,17 @@ pub(super) struct Token {
     pub(super) issuer: NodeId,
     pub(super) pin: String,
     pub(super) secret: String,
-}
-
-/// A node's latest token, without its secret.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Record {
-    pub(super) hash: String,
-    pub(super) expires: UnixMillis,
-    /// Whether another key may have had the name before.
-    pub(super) replaces: bool,
-    /// The fingerprint of the key that has used it.
-    pub(super) key: Option<String>,
+    /// Whether `node` is the start of the names of many units.
+    pub(super) is_batch: bool,
 }
 
 /// A join token.
 #[derive(Debug, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct TokenView {
-    /// The node that it enrols.
+    /// The node that it enrols, or the start of the names of a batch.
     pub node_id: String,
-    /// `unused`, `used` or `expired`.
+    /// `unused`, `used`, `expired`, or `invalid` after a change of the CA or the issuers. A batch is unused while it has room.
     pub state: &'static str,
     /// Until when it can be used.
     pub expires_at: String,
@@ -55,6 +45,15 @@ pub struct TokenView {
     /// The address that its issuer advertises, only when it is made.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join: Option<String>,
+    /// How many units a batch may have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub count: Option<usize>,
+    /// How many it has, with those that wait for approval.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used: Option<usize>,
+    /// What it replaces, only when it is made.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The option of both programs that names a token.
@@ -78,7 +77,8 @@ impl TokenArgs {
 
 impl Token {
     pub(super) fn new(node: NodeId, issuer: NodeId, pin: String) -> Self {
-        Self { node, issuer, pin, secret: hex::encode(rand::random::<[u8; SECRET_BYTES]>()) }
+        let secret = hex::encode(rand::random::<[u8; SECRET_BYTES]>());
+        Self { node, issuer, pin, secret, is_batch: false }
     }
 
     pub(super) fn read(path: &Path) -> Result<Self, FleetError> {
@@ -100,47 +100,24 @@ impl Token {
         let text: String = lines.flat_map(str::split_whitespace).collect();
         let parts: Vec<&str> =
             text.trim_matches(|c: char| !c.is_alphanumeric()).split(':').collect();
-        let [VERSION, node, issuer, pin, secret] = parts[..] else { return None };
+        let [version @ (VERSION | BATCH_VERSION), node, issuer, pin, secret] = parts[..] else {
+            return None;
+        };
         let (node, issuer) = (node.parse().ok()?, issuer.parse().ok()?);
         (secret.len() == 2 * SECRET_BYTES && pin.is_ascii()).then(|| Self {
             node,
             issuer,
             pin: pin.into(),
             secret: secret.into(),
+            is_batch: version == BATCH_VERSION,
         })
     }
 }
 
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{VERSION}:{}:{}:{}:{}", self.node, self.issuer, self.pin, self.secret)
-    }
-}
-
-impl Record {
-    /// The key that has used the token may use it again, since its answer may have been lost.
-    pub(super) fn check(&self, secret: &str, key: &str, now: UnixMillis) -> Result<(), Refusal> {
-        match self.key.as_deref() {
-            _ if fingerprint(secret.as_bytes()) != self.hash => Err(Refusal::WrongToken),
-            Some(used_by) if used_by != key => Err(Refusal::UsedToken),
-            _ if self.expires <= now => Err(Refusal::ExpiredToken(rfc3339(self.expires))),
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    pub(super) fn view(&self, node: &NodeId, now: UnixMillis) -> TokenView {
-        let state = match self.key {
-            Some(_) => "used",
-            None if self.expires <= now => "expired",
-            None => "unused",
-        };
-        TokenView {
-            node_id: node.to_string(),
-            state,
-            expires_at: rfc3339(self.expires),
-            token: None,
-            join: None,
-        }
+        let version = if self.is_batch { BATCH_VERSION } else { VERSION };
+        write!(f, "{version}:{}:{}:{}:{}", self.node, self.issuer, self.pin, self.secret)
     }
 }
 
@@ -159,18 +136,5 @@ mod tests {
         let text = token.to_string();
         assert!(is(&format!("# mast 7\r\n “{}\r\n{}”\n", &text[..70], &text[70..]), &token));
         assert!(Token::parse(&text[..text.len() - 1]).is_none());
-    }
-
-    #[test]
-    fn security_a_token_serves_one_key_until_it_expires() {
-        let (token, expires) = (token(), UnixMillis(10));
-        let record = Record { hash: token.hash(), expires, replaces: false, key: Some("a".into()) };
-        assert!(record.check(&token.secret, "a", UnixMillis(9)).is_ok());
-        assert!(matches!(record.check(&token.secret, "b", UnixMillis(9)), Err(Refusal::UsedToken)));
-        assert!(matches!(
-            record.check(&token.hash(), "a", UnixMillis(9)),
-            Err(Refusal::WrongToken)
-        ));
-        assert!(matches!(record.check(&token.secret, "a", expires), Err(Refusal::ExpiredToken(_))));
     }
 }

@@ -1,5 +1,7 @@
 //! Replicates an issuer's revocation list and CA certificates, and applies them at other nodes.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use verge_mesh::MeshIdentity;
 use verge_mesh::enrol::{Session, SessionError};
@@ -9,14 +11,17 @@ use verge_mesh_proto::settings::Setting;
 use verge_model::NodeId;
 use verge_runtime::clock::now_secs;
 
-use super::issuer::publish;
-use super::{Fleet, FleetError, Host, KEY_PREFIX};
+use super::issuer::{issue, publish};
+use super::{Cause, Fleet, FleetError, Host, KEY_PREFIX};
 
 /// The revocation lists of the issuer that is named after it, in PEM.
 pub(super) const CRL_PREFIX: &str = "crl/";
 
 /// The CA certificates that the issuer named after it trusts, in PEM.
 pub(super) const CA_PREFIX: &str = "mesh-ca/";
+
+/// The ids of the authorities whose certificates nodes are to renew at once, separated by commas.
+pub(super) const PHASED_OUT_KEY: &str = "mesh-ca-phased-out";
 
 const CRL_AGE_SECS_MAX: i64 = 30 * 86_400;
 const CRL_END: &str = "-----END X509 CRL-----";
@@ -95,6 +100,70 @@ pub(super) fn announced(fleet: &Fleet) -> Vec<Bytes> {
     fleet.issuers().iter().filter_map(|issuer| fleet.value(CA_PREFIX, issuer)).collect()
 }
 
+pub(super) fn phased_out(fleet: &Fleet) -> Option<Setting> {
+    fleet.settings.lock().get(PHASED_OUT_KEY).cloned()
+}
+
+pub(super) fn is_phased_out(fleet: &Fleet, authority: Option<&str>) -> bool {
+    let list = phased_out(fleet).and_then(|it| it.value).unwrap_or_default();
+    authority.is_some_and(|id| list.split(|byte| *byte == b',').any(|it| it == id.as_bytes()))
+}
+
+#[doc(hidden)]
+impl Fleet {
+    /// Has every node renew whose certificate is of another authority than the one with which this issuer signs.
+    ///
+    /// # Errors
+    /// It has no CA, or the setting cannot be stored.
+    pub async fn phase_out_other_authorities(&self, host: &dyn Host) -> Result<(), FleetError> {
+        let own = self.issuer().ok_or(Cause::from("fleet.ca_dir is not set"))?.ca_id()?;
+        let mut others = self.authority.identity().map(|it| it.authority_ids()).unwrap_or_default();
+        others.extend(self.records.lock().holders().filter_map(|(_, it)| it.ca.clone()));
+        let others = BTreeSet::from_iter(others.into_iter().filter(|it| *it != own));
+        issue(
+            host,
+            vec![(PHASED_OUT_KEY.to_owned(), Some(Vec::from_iter(others).join(",").into()))],
+        )
+        .await
+    }
+
+    /// An issuer, not revoked by name, whose certificate a revocation list in this text names.
+    pub fn issuer_revoked_by(&self, text: &str) -> Option<NodeId> {
+        let (lists, mut all) = (parse(text.as_bytes())?, self.issuer_certificates().into_iter());
+        all.find(|(name, chain)| !self.is_revoked(name) && lists.name_any_of(chain))
+            .map(|(name, _)| name)
+    }
+
+    /// The newest revocation lists in the files of all revisions, applied or not.
+    pub fn revocation_lists(&self) -> Lists {
+        self.history.lock().revocation_lists().clone()
+    }
+}
+
+impl Fleet {
+    /// The latest chain of each issuer that is known here.
+    pub(super) fn issuer_certificates(&self) -> BTreeMap<NodeId, Bytes> {
+        let settings = self.settings.lock();
+        let latest = |issuer: &NodeId| {
+            let signed =
+                settings.values().filter(|it| it.issuer == *issuer).max_by_key(|it| it.stamp);
+            Some((issuer.clone(), signed?.certificates.clone()))
+        };
+        let mut all = BTreeMap::from_iter(self.issuers().iter().filter_map(latest));
+        let own = self.authority.identity().filter(|_| self.issuers().contains(self.node()));
+        all.extend(own.map(|it| (self.node().clone(), it.certificates().into())));
+        all
+    }
+}
+
+/// Gives the listeners the lists of each revision as soon as it arrives.
+pub(super) async fn revoke_clients(fleet: &Fleet, host: &dyn Host) {
+    loop {
+        fleet.lists_changed.notified().await;
+        host.keep_client_lists(&fleet.revocation_lists());
+    }
+}
+
 /// The name of a session's peer. A node that has missed a change of the CA recognises an issuer by
 /// the key of its latest setting.
 pub(super) fn identify(
@@ -114,6 +183,6 @@ pub(super) fn identify(
 }
 
 /// Signatures are checked on use, because a list may arrive before its CA.
-fn parse(text: &[u8]) -> Option<Lists> {
+pub(super) fn parse(text: &[u8]) -> Option<Lists> {
     Lists::parse(&verge_mesh::pem::parse_crls(text)?, &[]).ok()
 }

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
 use axum::{Extension, Json};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 use verge_mesh_proto::settings::{REVOKED_NODE_PREFIX, Setting};
 use verge_model::NodeId;
 use verge_service::admin::guard::Caller;
-use verge_service::admin::page::{Page, PageQuery};
+use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use crate::admin::Shared;
 use crate::admin::settings::{Changed, Outcome, blocking, changed, invalid, unavailable};
@@ -18,6 +19,14 @@ use crate::admin::settings::{Changed, Outcome, blocking, changed, invalid, unava
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct RevokedNode {
     node: String,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct RevokeQuery {
+    /// Revoke it although it is a running issuer.
+    #[serde(default)]
+    force: bool,
 }
 
 /// Revoked nodes
@@ -34,16 +43,25 @@ pub(super) async fn list(
 
 /// Revoke a node at every other node
 #[utoipa::path(put, path = "/api/v1/revoked-nodes/{node}", tag = "revocation",
-    params(("node" = String, Path)),
+    params(("node" = String, Path), RevokeQuery),
     responses((status = OK, body = Outcome)))]
 pub(super) async fn revoke(
     State(admin): Shared,
     Extension(caller): Extension<Caller>,
     Path(node): Path<String>,
+    Query(query): Query<RevokeQuery>,
 ) -> Changed {
     let node: NodeId = node.parse().map_err(|error| invalid(format!("{node:?}: {error}")))?;
     if node.as_str() == admin.node.node_id {
         return Err(invalid("a node cannot revoke itself: use another issuer"));
+    }
+    let is_up =
+        admin.mesh.load().members.iter().any(|it| it.node_id == node.as_str() && it.is_alive());
+    if is_up && !query.force && admin.fleet().is_ok_and(|it| it.issuers().contains(&node)) {
+        let why = format!(
+            "'{node}' is a running issuer, and new nodes would refuse its settings; force overrides this"
+        );
+        return Err(ApiError::new(StatusCode::CONFLICT, why));
     }
     let is_member = admin.mesh.load().members.iter().any(|it| it.node_id.as_str() == node.as_str());
     let warning = (!is_member).then_some("no member of the mesh has this name");

@@ -10,20 +10,19 @@ use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use verge_config::Loader;
-use verge_config::fleet::LOCAL_KEYS;
+use verge_config::fleet::is_local;
 use verge_mesh_proto::settings::VALUE_BYTES_MAX;
 use verge_model::Role;
 use verge_service::admin::audit::Subject;
 use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 use verge_service::admin::remote::Call;
-use verge_service::fleet::revisions::{
-    BY_INIT, Edit, FILE_PREFIX, HISTORY_MAX, History, Revision, Target,
-};
+use verge_service::fleet::program::{OFFER_PREFIX, Offer};
+use verge_service::fleet::revisions::{Edit, FILE_PREFIX, HISTORY_MAX, History, Revision, Target};
 use verge_service::fleet::routes::PREVIEW_PATH;
-use verge_service::fleet::{Fleet, Preview, RolloutView, is_in_file_name};
+use verge_service::fleet::{Preview, RolloutView, is_in_file_name};
 
-use super::conflict;
+use super::{conflict, risks};
 use crate::admin::ledger::mesh::Unanswered;
 use crate::admin::settings::{blocking, invalid};
 use crate::admin::{Admin, Body, Paged, Shared};
@@ -53,7 +52,7 @@ pub(super) struct ConfigChange {
     retry: bool,
     /// Only asks the nodes what would happen.
     dry_run: bool,
-    /// Makes the change although a node cannot use it, or none is concerned.
+    /// Makes the change although a node cannot use it, none is concerned, or it puts trust or access at risk.
     force: bool,
 }
 
@@ -62,9 +61,11 @@ pub(super) struct ConfigOutcome {
     /// The new revision; `null` in a dry run.
     revision: Option<u64>,
     /// What happens at each node that is concerned.
-    nodes: BTreeMap<String, Preview>,
+    pub(super) nodes: BTreeMap<String, Preview>,
     /// Nodes that have not checked it.
-    unanswered: Vec<Unanswered>,
+    pub(super) unanswered: Vec<Unanswered>,
+    /// What may not be as intended.
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -103,13 +104,38 @@ pub(super) async fn change_config(
     admin.settings.may_issue().map_err(conflict)?;
     let (_turn, history) = (CHANGING.lock().await, admin.fleet()?.history());
     let own = admin.node.node_id.parse().map_err(conflict)?;
-    let revision = history.next(own, caller.name, change.edits(&history)?);
+    let revision = history.next(own, caller.name.clone(), change.edits(&history)?);
     let revision =
         revision.ok_or_else(|| conflict("this node has not received all revisions yet"))?;
     let mut outcome = preview(&admin, &revision).await?;
-    if !change.force {
-        change.check_risks(admin.fleet()?, &revision, &outcome)?;
+    let (fleet, rollback_to) = (admin.fleet()?, change.rollback_to);
+    for edit in revision.edits.iter().filter(|it| it.key.starts_with(OFFER_PREFIX)) {
+        let offer = edit.value.as_ref().map(|it| Offer::parse(&edit.key, it));
+        let checked =
+            offer.map(|it| it.and_then(|(offer, _)| fleet.check_release_key(&offer.release)));
+        checked.transpose().map_err(|error| invalid(format!("the program is refused: {error}")))?;
     }
+    let judged = risks::Change {
+        fleet,
+        revision: &revision,
+        outcome: &outcome,
+        caller: &caller,
+        rollback_to,
+    };
+    if let Some(risk) = judged.risk().filter(|_| !change.force) {
+        return Err(conflict(format!("{risk}; force overrides this")));
+    }
+    let outdated = revision.edits.iter().filter(|it| history.has_later_list(it));
+    outcome
+        .warnings
+        .extend(outdated.map(|it| format!("{} is older than a list that stays in force", it.key)));
+    outcome.warnings.extend(revision.edits.iter().filter_map(|it| {
+        let count = Some(history.revocations_undone_by(it)).filter(|count| *count > 0)?;
+        Some(format!(
+            "{} omits {count} revoked certificates of the list that it replaces; unless they have expired, revoke them again",
+            it.key
+        ))
+    }));
     if change.dry_run {
         return Ok((Extension("dry run".to_owned().into()), Json(outcome)));
     }
@@ -181,68 +207,10 @@ async fn preview(admin: &Arc<Admin>, revision: &Revision) -> Result<ConfigOutcom
             unanswered.push(Unanswered { node_id, reason: "it is not running".to_owned() });
         }
     }
-    Ok(ConfigOutcome { revision: None, nodes, unanswered })
+    Ok(ConfigOutcome { revision: None, nodes, unanswered, warnings: Vec::new() })
 }
 
 impl ConfigChange {
-    /// Refuses what no single node can see to be wrong.
-    fn check_risks(
-        &self,
-        fleet: &Fleet,
-        revision: &Revision,
-        outcome: &ConfigOutcome,
-    ) -> Result<(), ApiError> {
-        let keeps =
-            |list: &str, issuer: &str| list.split(|c| !is_in_file_name(c)).any(|it| it == issuer);
-        let mut lists = revision
-            .edits
-            .iter()
-            .filter(|it| it.key == "settings.issuers")
-            .map(|it| it.value.as_deref().unwrap_or(""));
-        let removes_issuer =
-            lists.any(|list| !fleet.issuers().iter().all(|it| keeps(list, it.as_str())));
-        let enforces = !fleet.grants().is_enforced()
-            && revision.edits.iter().any(|it| {
-                it.key == "fleet.grants"
-                    && it.value.as_ref().is_some_and(|it| it.contains("enforce"))
-            });
-        let is_confined = |name: &str| {
-            let grant = name
-                .parse::<verge_model::NodeId>()
-                .ok()
-                .and_then(|it| fleet.grants().get(it.key()));
-            grant.is_some_and(|it| it.limits_messages())
-        };
-        // A node's own refusal says more.
-        let is_usable = outcome.nodes.values().all(|it| it.error.is_none());
-        let mut silent = outcome
-            .unanswered
-            .iter()
-            .filter(|it| !it.node_id.parse().is_ok_and(|it| fleet.is_revoked(&it)));
-        let risk = match silent.clone().next() {
-            _ if fleet.lacks_revisions() => {
-                "this node lacks revisions that it has had: wait until it has linked".to_owned()
-            }
-            _ if self.rollback_to == Some(0)
-                && fleet.history().recent().any(|it| it.by == BY_INIT) =>
-            {
-                "this would remove the mesh's authentication and permissions".to_owned()
-            }
-            Some(it) if removes_issuer && is_usable => format!(
-                "{} has not answered, and may trust only the issuer that this removes",
-                it.node_id
-            ),
-            Some(_) | None => match silent.find(|it| enforces && is_confined(&it.node_id)) {
-                Some(it) => format!(
-                    "{} has not answered, and its backlog beyond its grant would be dropped",
-                    it.node_id
-                ),
-                None => return Ok(()),
-            },
-        };
-        Err(conflict(format!("{risk}; force overrides this")))
-    }
-
     fn edits(&self, history: &History) -> Result<Vec<Edit>, ApiError> {
         let has_keys = !self.set.is_empty() || !self.unset.is_empty();
         match (has_keys, self.rollback_to, self.retry) {
@@ -250,9 +218,9 @@ impl ConfigChange {
             _ if self.target.is_some() => Err(invalid("a target goes only with set or unset")),
             (false, None, true) => Ok(Vec::new()),
             (false, Some(number), false) => match history.back_to(number) {
-                Some(edits) if edits.is_empty() => {
-                    Err(conflict(format!("the values are those of revision {number} already")))
-                }
+                Some(edits) if edits.is_empty() => Err(conflict(format!(
+                    "the values are those of revision {number} already, apart from any programs and later revocation lists, which no rollback undoes"
+                ))),
                 edits => edits.ok_or_else(|| {
                     invalid(format!("revision {number} is not among the last {HISTORY_MAX}"))
                 }),
@@ -281,7 +249,7 @@ impl ConfigChange {
 /// What can be said of a value without its node.
 fn check(key: &str, value: &str) -> Result<(), ApiError> {
     match key.strip_prefix(FILE_PREFIX) {
-        _ if LOCAL_KEYS.contains(&key) => {
+        _ if is_local(key) => {
             Err(invalid(format!("{key} is set at the node or by its grant, not through the mesh")))
         }
         _ if value.contains("PRIVATE KEY-----") => {

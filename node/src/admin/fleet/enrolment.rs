@@ -14,10 +14,12 @@ use verge_model::{LatLon, NodeId, Role};
 use verge_mqtt_proto::TopicFilter;
 use verge_service::admin::audit::Subject;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
-use verge_service::fleet::{DELETED_GRANT_PREFIX, Fleet, Issuer, TokenView};
+use verge_service::fleet::units::Invite;
+use verge_service::fleet::{DELETED_GRANT_PREFIX, Fleet, Issuer, NAME_DIGITS, TokenView};
 
 use super::conflict;
-use crate::admin::settings::{Changed, Outcome, blocking, changed, invalid, removed};
+use super::units::is_up;
+use crate::admin::settings::{Changed, Outcome, changed, invalid, removed};
 use crate::admin::{Admin, Body, Paged, Shared};
 use crate::mesh::view::MemberView;
 
@@ -25,10 +27,11 @@ const TTL_DEFAULT: Duration = Duration::from_secs(86_400);
 const TTL_MAX: Duration = TTL_DEFAULT.saturating_mul(365);
 /// Filters, and hosts, of one grant. Receivers try the filters one by one.
 const ITEMS_MAX: usize = 32;
+const BATCH_UNITS_MAX: usize = 10_000;
 const REGION_BYTES_MAX: usize = 63;
 
 /// A node's grant. In a request, what is left out stays as it is.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct GrantFields {
     /// `rsu`, `regional` or `cloud`; at first `rsu`.
@@ -68,19 +71,30 @@ pub(super) struct TokenRequest {
     ttl: Option<String>,
     #[serde(default)]
     grant: GrantFields,
+    /// Makes it a token for so many units, whose names begin with `node_id` and a dash.
+    count: Option<usize>,
+    /// Each of those waits for approval.
+    #[serde(default)]
+    approval: bool,
+    /// Makes it although the name is that of an issuer.
+    #[serde(default)]
+    force: bool,
 }
 
-/// This issuer's join tokens, without their secrets
+/// The join tokens, without their secrets
 #[utoipa::path(get, path = "/api/v1/join-tokens", tag = "fleet", params(PageQuery),
     responses((status = OK, body = Page<TokenView>)))]
 pub(super) async fn join_tokens(
     State(admin): Shared,
     Query(page): Query<PageQuery>,
 ) -> Paged<TokenView> {
-    Ok(Json(Page::of(admin.fleet()?.issuer().map(Issuer::tokens).unwrap_or_default(), page)))
+    let fleet = admin.fleet()?;
+    Ok(Json(Page::of(fleet.issuer().map_or_else(|| fleet.tokens(), Issuer::tokens), page)))
 }
 
-/// Sign a node's grant, and make its single-use join token
+/// Make a join token for one node or a batch
+///
+/// The grant of a name that is in use changes only when the token is used.
 #[utoipa::path(post, path = "/api/v1/join-tokens", tag = "fleet", request_body = TokenRequest,
     responses((status = OK, body = TokenView)))]
 pub(super) async fn make_join_token(
@@ -99,15 +113,31 @@ pub(super) async fn make_join_token(
     } else if admin.settings.revoked_nodes().contains(&node.to_string()) {
         return Err(conflict(format!("node '{node}' is revoked: give the new unit another name")));
     }
-    let subject = node.to_string();
-    let replaces =
-        admin.shared.grants.get(node.key()).or_else(|| fleet.deleted_grant(&node)).is_some()
-            || admin.mesh.load().members.iter().any(|it| it.node_id == subject);
-    store_grant(&admin, &node, request.grant).await?;
-    let token = blocking(move || {
-        issuer(&fleet)?.make_token(&fleet, &node, ttl, replaces).map_err(conflict)
-    });
-    let mut token = token.await??;
+    let (subject, changes) = (node.to_string(), serde_json::json!(request.grant));
+    let grant = changed_grant(&admin, &node, request.grant)?;
+    if fleet.issuers().contains(&node)
+        && fleet.unit(&*admin, &node).is_some_and(|it| is_up(&it))
+        && !request.force
+    {
+        return Err(conflict(format!(
+            "'{node}' is a running issuer, and the token's use would revoke it; force overrides this"
+        )));
+    }
+    let longest = format!("{node}-{}", "0".repeat(NAME_DIGITS));
+    let invite = match (request.count, Invite::new(node, ttl, changes)) {
+        (None, _) if request.approval => {
+            return Err(invalid("approval: only for a batch, with count"));
+        }
+        (None, one) => one,
+        (Some(count), _) if !(1..=BATCH_UNITS_MAX).contains(&count) => {
+            return Err(invalid(format!("count: 1 to {BATCH_UNITS_MAX}")));
+        }
+        (Some(_), _) if grant.role != Role::Rsu => {
+            return Err(invalid("role: a batch is of roadside units"));
+        }
+        (Some(count), batch) => named(&longest).map(|_| batch.of_batch(count, request.approval))?,
+    };
+    let mut token = fleet.invite(&*admin, &invite, &grant).await.map_err(conflict)?;
     token.join = token.join.or_else(|| admin.node.mesh_addr.clone());
     Ok((Extension(subject.into()), Json(token)))
 }
@@ -116,13 +146,12 @@ pub(super) async fn make_join_token(
 #[utoipa::path(delete, path = "/api/v1/join-tokens/{node}", tag = "fleet", params(("node" = String, Path)),
     responses((status = OK, body = Outcome)))]
 pub(super) async fn delete_join_token(State(admin): Shared, Path(name): Path<String>) -> Changed {
-    let (node, fleet) = (named(&name)?, Arc::clone(admin.fleet()?));
-    match blocking(move || issuer(&fleet)?.delete_token(&node).map_err(conflict)).await?? {
+    admin.settings.may_issue().map_err(conflict)?;
+    match admin.fleet()?.delete_token(&*admin, &named(&name)?).await.map_err(conflict)? {
         true => removed(format!("join token of {name}")),
-        false => Err(ApiError::new(
-            StatusCode::NOT_FOUND,
-            format!("node '{name}' has no join token here"),
-        )),
+        false => {
+            Err(ApiError::new(StatusCode::NOT_FOUND, format!("node '{name}' has no join token")))
+        }
     }
 }
 
@@ -168,7 +197,8 @@ pub(super) async fn set_grant(
     Body(fields): Body<GrantFields>,
 ) -> Changed {
     let node = named(&name)?;
-    let key = store_grant(&admin, &node, fields).await?;
+    let (key, grant) = (format!("{GRANT_PREFIX}{node}"), changed_grant(&admin, &node, fields)?);
+    admin.issue(vec![(key.clone(), Some(grant.encode()))]).await?;
     let warning = match () {
         () if admin.fleet()?.issuers().contains(&node) => {
             Some("an issuer is not confined by its grant")
@@ -199,12 +229,12 @@ pub(super) async fn delete_grant(State(admin): Shared, Path(name): Path<String>)
     admin.unset(format!("{GRANT_PREFIX}{name}")).await
 }
 
-/// Returns the key of its setting.
-async fn store_grant(
+/// A node's grant after a change, unless that is refused.
+pub(super) fn changed_grant(
     admin: &Admin,
     node: &NodeId,
     fields: GrantFields,
-) -> Result<String, ApiError> {
+) -> Result<Grant, ApiError> {
     let member = admin
         .mesh
         .load()
@@ -225,7 +255,7 @@ async fn store_grant(
         && admin.shared.grants.is_enforced()
         && !admin.fleet()?.issuers().contains(node);
     let mut grant = fields.change(earlier.clone())?;
-    check_regional_stays(admin, node, &earlier, &grant)?;
+    check_regional_stays(admin, node, &earlier, Some(&grant))?;
     if let Some(had) = before.clone().or(admin.fleet()?.deleted_grant(node)).filter(|_| drains) {
         grant.drain_from(had);
     } else if drains && grant.limits_messages() {
@@ -262,22 +292,23 @@ async fn store_grant(
             grant.region
         )));
     }
-    let key = format!("{GRANT_PREFIX}{node}");
-    admin.issue(vec![(key.clone(), Some(grant.encode()))]).await.map(|()| key)
+    Ok(grant)
 }
 
 /// Refuses to take the last regional node from a region that has units.
-fn check_regional_stays(
+pub(super) fn check_regional_stays(
     admin: &Admin,
     node: &NodeId,
     before: &Grant,
-    after: &Grant,
+    after: Option<&Grant>,
 ) -> Result<(), ApiError> {
     let (region, mut all) = (&before.region, admin.shared.grants.all());
-    all.insert(node.clone(), after.clone());
+    all.remove(node);
+    all.extend(after.map(|it| (node.clone(), it.clone())));
     let has = |role: Role| {
         let is_it = |it: &MemberView| {
             (it.role.as_deref(), it.region.as_ref()) == (Some(role.as_str()), Some(region))
+                && it.node_id != node.as_str()
                 && !all.keys().any(|name| name.as_str() == it.node_id)
         };
         all.values().any(|it| it.role == role && it.region == *region)
@@ -338,11 +369,11 @@ fn area_text((at, metres): (LatLon, u32)) -> String {
     format!("{},{},{metres}", at.lat, at.lon)
 }
 
-fn named(name: &str) -> Result<NodeId, ApiError> {
+pub(super) fn named(name: &str) -> Result<NodeId, ApiError> {
     name.parse().map_err(|error| invalid(format!("{name:?}: {error}")))
 }
 
-fn issuer(fleet: &Fleet) -> Result<&Issuer, ApiError> {
+pub(super) fn issuer(fleet: &Fleet) -> Result<&Issuer, ApiError> {
     fleet
         .issuer()
         .ok_or_else(|| conflict("this node enrols no others: set fleet.ca_dir at an issuer"))

@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::timeout;
 use utoipa::ToSchema;
+use verge_mesh_proto::MemberState;
 use verge_model::{NodeId, Role};
 use verge_runtime::clock::{instant, wall};
 use verge_service::admin::guard::Caller;
@@ -18,6 +19,7 @@ use verge_service::admin::page::{ApiError, Page, PageQuery};
 use verge_service::admin::remote::Call;
 use verge_service::fleet::Fleet;
 use verge_service::fleet::status::{Alarm, Status};
+use verge_service::fleet::units::{UnitState, UnitView};
 use verge_service::mesh::leaves;
 use verge_service::telemetry::recent;
 
@@ -41,10 +43,10 @@ const PAGES_WITHIN: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(in crate::admin) struct LastAnswers(Mutex<Option<(Instant, Vec<FleetNode>)>>);
 
-/// A member with its status.
+/// A member, or a unit that should be one, with its status.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub(super) struct FleetNode {
-    node_id: String,
+    pub(super) node_id: String,
     role: Option<String>,
     region: Option<String>,
     /// `alive`, `suspect`, `down` or `left`.
@@ -52,9 +54,11 @@ pub(super) struct FleetNode {
     /// By how much its clock is ahead of the answering node's.
     clock_offset_ms: Option<i64>,
     /// `null` if it did not answer. Its alarms include `clock`.
-    status: Option<Status>,
+    pub(super) status: Option<Status>,
     /// Why it did not.
     error: Option<String>,
+    /// Its record; `null` at a leaf.
+    unit: Option<UnitView>,
 }
 
 /// An alarm of a node. The kinds `clock` and `unreachable` are raised by the answering node.
@@ -78,7 +82,7 @@ pub(super) struct AuditEntry(Value);
 
 impl Admin {
     /// The status, without what only the shards know.
-    pub(in crate::admin) fn resources(&self, of: &Fleet) -> Status {
+    pub(crate) fn resources(&self, of: &Fleet) -> Status {
         let alarm = |line: String| match line.split_once(": ") {
             Some((
                 kind @ ("storage" | "memory" | "queue" | "decommission" | "twin" | "position"
@@ -152,7 +156,7 @@ impl Admin {
         Ok(nodes)
     }
 
-    async fn fleet_nodes(&self) -> Result<Vec<FleetNode>, ApiError> {
+    pub(super) async fn fleet_nodes(&self) -> Result<Vec<FleetNode>, ApiError> {
         let mesh = self.whole_mesh().await;
         let (call, asked) = (Call::new(&Method::GET, "/api/v1/status"), wall().0);
         let (answers, unanswered) = self.gather_in(&mesh, |_| true, &call, GATHER_TIMEOUT).await;
@@ -165,7 +169,11 @@ impl Admin {
         note_unread_v2x(&mesh.members(), &mut answers);
         let mut errors: BTreeMap<_, _> =
             unanswered.into_iter().map(|it| (it.node_id, it.reason)).collect();
+        let mut units = BTreeMap::from_iter(
+            self.owned_units().into_iter().map(|it| (it.node_id.to_string(), it)),
+        );
         let node = |member: &MemberView| {
+            let unit = units.remove(&member.node_id);
             let id = member.node_id.parse::<NodeId>().ok().filter(|_| member.is_alive());
             let offset = if member.is_self {
                 Some(0)
@@ -192,16 +200,51 @@ impl Admin {
                 state: member.state,
                 clock_offset_ms: offset,
                 error: answer.is_none().then(|| match errors.remove(&member.node_id) {
+                    _ if unit.as_ref().is_some_and(|it| it.state == UnitState::Revoked) => {
+                        "it is revoked; `verge ctl retire` takes it out of the mesh".to_owned()
+                    }
                     Some(it) if it.contains("not served to other nodes") => {
                         EARLIER_RELEASE.to_owned()
                     }
                     other => other.unwrap_or_else(|| "it has stopped".to_owned()),
                 }),
                 status: answer,
+                unit,
             }
         };
-        Ok(mesh.members().into_iter().map(node).collect())
+        let mut nodes = Vec::from_iter(mesh.members().into_iter().map(node));
+        nodes.extend(units.into_values().filter_map(|unit| {
+            Some(FleetNode {
+                error: Some(absence(&unit)?),
+                node_id: unit.node_id.to_string(),
+                role: unit.role.clone(),
+                region: unit.region.clone(),
+                state: MemberState::Down.as_str(),
+                clock_offset_ms: None,
+                status: None,
+                unit: Some(unit),
+            })
+        }));
+        Ok(nodes)
     }
+
+    /// A leaf has no records of others.
+    pub(in crate::admin) fn owned_units(&self) -> Vec<UnitView> {
+        let fleet = self.fleet().ok().filter(|_| !self.access.directory().holds_only_copies());
+        fleet.map(|it| it.units(self)).unwrap_or_default()
+    }
+}
+
+/// Why a unit that has a grant and is no member needs attention, if it does.
+fn absence(unit: &UnitView) -> Option<String> {
+    let since = unit.last_contact.as_ref().map(|at| format!(" since {at}")).unwrap_or_default();
+    unit.role.as_ref()?;
+    if unit.state == UnitState::Down {
+        return Some(format!(
+            "it has been away{since}; `verge ctl retire` takes it out of the mesh"
+        ));
+    }
+    (unit.state == UnitState::Enrolled).then(|| "it has a grant, and has no link".to_owned())
 }
 
 /// Raises an alarm at each node that reads no V2X messages, in a region where others do.

@@ -9,12 +9,13 @@ use serde_json::{Value, json};
 use ureq::http::Method;
 use verge_runtime::command::Failure;
 use verge_runtime::files;
+use verge_service::fleet::program::OFFER_PREFIX;
 use verge_service::fleet::revisions::FILE_PREFIX;
 
 use super::{Shown, fields, items, listed, table};
 use crate::cli::ctl::{CtlArgs, get, whole};
 
-const PATH: &str = "/api/v1/config";
+pub(super) const PATH: &str = "/api/v1/config";
 /// Changes wait for each other, and each for the nodes' checks.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Nodes with one outcome that are named.
@@ -25,7 +26,7 @@ pub struct ConfigArgs {
     /// Only ask the nodes what would happen
     #[arg(long, global = true)]
     dry_run: bool,
-    /// Make the change although a node cannot use it
+    /// Make the change although a node cannot use it, or it puts trust or access at risk
     #[arg(long, global = true)]
     force: bool,
     #[command(subcommand)]
@@ -65,7 +66,7 @@ enum Action {
 }
 
 #[derive(Debug, Args)]
-struct TargetArgs {
+pub(super) struct TargetArgs {
     /// Change only the nodes of this role
     #[arg(long, value_parser = ["rsu", "regional", "cloud"])]
     role: Option<String>,
@@ -81,7 +82,7 @@ impl ConfigArgs {
 }
 
 impl TargetArgs {
-    fn text(&self, args: &CtlArgs) -> Result<String, Failure> {
+    pub(super) fn text(&self, args: &CtlArgs) -> Result<String, Failure> {
         match (&args.at_node, &self.role, &self.region) {
             (None, None, None) => Ok("all".to_owned()),
             (Some(node), None, None) => Ok(format!("node:{node}")),
@@ -115,6 +116,10 @@ pub(super) fn run(args: &CtlArgs, options: &ConfigArgs, page: &str) -> Result<Sh
         Some(Action::Retry) => json!({ "retry": true }),
     };
     (body["dry_run"], body["force"]) = (options.dry_run.into(), options.force.into());
+    change(args, &body)
+}
+
+pub(super) fn change(args: &CtlArgs, body: &Value) -> Result<Shown, Failure> {
     let answer =
         args.api.send(Method::POST, PATH, Some(body.to_string().into_bytes()), Some(TIMEOUT))?;
     let text = outcome(&answer);
@@ -209,8 +214,10 @@ fn revision(it: &Value) -> Vec<String> {
 
 /// One line for all nodes at which the same happens.
 fn outcome(answer: &Value) -> String {
-    const EFFECTS: [(&str, &str); 4] = [
+    const EFFECTS: [(&str, &str); 6] = [
         ("error", "cannot use it"),
+        ("blocked_by", "waits for an earlier change that it cannot use"),
+        ("locks_out", "locks out"),
         ("reloads", "without a restart"),
         ("restarts", "after a restart"),
         ("overridden", "overridden at the node"),
@@ -220,7 +227,13 @@ fn outcome(answer: &Value) -> String {
         let effects = EFFECTS
             .iter()
             .filter(|(field, _)| it[field].is_string() || !items(&it[field]).is_empty());
-        let effects = effects.map(|(field, words)| format!("{words}: {}", whole(&it[field])));
+        let effects = effects.map(|(field, words)| match whole(&it[field]) {
+            key if *field == "overridden" && key.starts_with(OFFER_PREFIX) => {
+                "takes no programs through the mesh, or has an offer for its name, region or role"
+                    .to_owned()
+            }
+            what => format!("{words}: {what}"),
+        });
         let effect = effects
             .reduce(|all, next| format!("{all}; {next}"))
             .unwrap_or_else(|| "no change".to_owned());

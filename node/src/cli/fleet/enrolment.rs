@@ -34,8 +34,17 @@ struct GrantArgs {
 
 #[derive(Debug, Args)]
 pub struct TokenArgs {
-    /// The node's name
+    /// The node's name; with --count, the start of the units' names
     node: String,
+    /// Make one token for so many units, as for a disk image
+    #[arg(long, value_name = "N")]
+    count: Option<usize>,
+    /// Each of those waits for `verge ctl units approve`
+    #[arg(long, requires = "count")]
+    approval: bool,
+    /// Make it although the name is that of a running issuer
+    #[arg(long)]
+    force: bool,
     /// How long the token can be used
     #[arg(long, value_name = "DURATION", default_value = "24h")]
     ttl: String,
@@ -81,7 +90,14 @@ enum GrantChange {
 }
 
 pub(super) fn make_token(args: &CtlArgs, options: &TokenArgs) -> Result<Shown, Failure> {
-    let body = json!({ "node_id": options.node, "ttl": options.ttl, "grant": options.grant });
+    let mut body = json!({ "node_id": options.node, "ttl": options.ttl, "grant": options.grant });
+    // An issuer of an earlier release refuses the fields that it does not know.
+    if let Some(count) = options.count {
+        (body["count"], body["approval"]) = (count.into(), options.approval.into());
+    }
+    if options.force {
+        body["force"] = true.into();
+    }
     let answer = args.api.call(Method::POST, "/api/v1/join-tokens", Some(&body))?;
     let text = whole(&answer["token"]) + "\n";
     Ok((answer, text))
@@ -92,9 +108,17 @@ pub(super) fn tokens(args: &CtlArgs, options: &TokensArgs, page: &str) -> Result
         Some(TokenChange::Delete { node }) => {
             delete(args, &format!("/api/v1/join-tokens/{}", escaped(node))).map(outlined)
         }
-        None => listed(args, &format!("join-tokens{page}"), &["NODE", "STATE", "EXPIRES"], |it| {
-            fields(it, &["node_id", "state", "expires_at"])
-        }),
+        None => listed(
+            args,
+            &format!("join-tokens{page}"),
+            &["NODE", "STATE", "EXPIRES", "BATCH"],
+            |it| {
+                let batch = it["count"]
+                    .as_u64()
+                    .map_or("-".to_owned(), |count| format!("{} of {count}", it["used"]));
+                [fields(it, &["node_id", "state", "expires_at"]), vec![batch]].concat()
+            },
+        ),
     }
 }
 

@@ -4,8 +4,10 @@ mod clients;
 mod config;
 mod enrolment;
 mod files;
+mod program;
 mod queues;
 mod things;
+mod units;
 
 use clap::Subcommand;
 use serde_json::Value;
@@ -24,13 +26,23 @@ pub enum FleetCommand {
     Status,
     /// List what is wrong anywhere in the mesh
     Alarms,
+    /// List when the alarms of all nodes began and ended
+    AlarmHistory,
+    /// List the nodes that the mesh owns, running or not, or approve one
+    Units(units::UnitsArgs),
+    /// Drain, revoke and forget a node
+    Retire(units::RetireArgs),
+    /// Show which nodes have no certificate of the issuer's present CA, or make them renew
+    Ca(units::CaArgs),
+    /// Show which program each node runs, or roll one out
+    Program(program::ProgramArgs),
     /// Print a node's recent log lines
     Logs,
     /// Print the end of a node's audit log
     Audit,
     /// Show or change the configuration that goes through the mesh
     Config(config::ConfigArgs),
-    /// Print a single-use token with which a node enrols
+    /// Print a token with which one node enrols, or a batch of units
     JoinToken(enrolment::TokenArgs),
     /// List or delete join tokens
     JoinTokens(enrolment::TokensArgs),
@@ -58,7 +70,8 @@ type Shown = (Value, String);
 
 impl FleetCommand {
     pub(super) fn takes_node(&self) -> bool {
-        matches!(self, Self::Logs | Self::Audit)
+        matches!(self, Self::Logs | Self::Audit | Self::AlarmHistory)
+            || matches!(self, Self::Program(it) if it.takes_node())
             || matches!(self, Self::Config(it) if it.takes_node())
     }
 }
@@ -93,6 +106,19 @@ pub(super) fn run(args: &CtlArgs, command: &FleetCommand, page: &str) -> Result<
         FleetCommand::Alarms => list("alarms", &["NODE", "ALARM", "MESSAGE"], |it| {
             fields(it, &["node_id", "alarm", "message"])
         })?,
+        FleetCommand::AlarmHistory => {
+            let scope = if args.at_node.is_some() { "" } else { "&scope=mesh" };
+            let titles = ["BEGAN", "ENDED", "NODE", "ALARM", "MESSAGE"];
+            let shown = listed(args, &format!("alarm-history{page}{scope}"), &titles, |it| {
+                fields(it, &["began_at", "ended_at", "node_id", "alarm", "message"])
+            })?;
+            warn_of_unanswered(&shown.0);
+            shown
+        }
+        FleetCommand::Units(options) => units::run(args, options, page)?,
+        FleetCommand::Retire(options) => units::retire(args, options)?,
+        FleetCommand::Ca(options) => units::ca(args, options)?,
+        FleetCommand::Program(options) => program::run(args, options, page)?,
         FleetCommand::Audit => {
             list("audit", &["AT", "CALLER", "PEER", "METHOD", "PATH", "STATUS", "SUBJECT"], |it| {
                 fields(it, &["at", "caller", "peer", "method", "path", "status", "subject"])
@@ -115,6 +141,10 @@ pub(super) fn run(args: &CtlArgs, command: &FleetCommand, page: &str) -> Result<
         FleetCommand::Delete(options) => clients::delete(args, options)?,
     };
     print_ignoring_closed_pipe(&if args.is_json() { format!("{answer}\n") } else { text });
+    if matches!(command, FleetCommand::JoinToken(_) | FleetCommand::Config(_)) {
+        let warnings = items(&answer["warnings"]).iter().chain([&answer["warning"]]);
+        warnings.filter(|it| it.is_string()).for_each(|it| eprintln!("warning: {}", whole(it)));
+    }
     config::verdict(&answer)
 }
 
@@ -126,7 +156,12 @@ pub(super) fn warn_of_unanswered(answer: &Value) {
 }
 
 fn status(node: &Value) -> Vec<String> {
-    let (mut row, it) = (fields(node, &["node_id", "role", "state"]), &node["status"]);
+    let (mut row, it) = (fields(node, &["node_id", "role"]), &node["status"]);
+    row.push(whole(if node["unit"]["state"] == "revoked" {
+        &node["unit"]["state"]
+    } else {
+        &node["state"]
+    }));
     if it.is_null() {
         row.extend(std::iter::repeat_n("-".to_owned(), 11).chain([whole(&node["error"])]));
         return row;
@@ -134,7 +169,12 @@ fn status(node: &Value) -> Vec<String> {
     let mut kinds: Vec<String> =
         items(&it["alarms"]).iter().map(|it| whole(&it["alarm"])).collect();
     kinds.dedup();
-    row.extend(fields(it, &["version", "config_hash"]));
+    let commit = it["program"]["commit"]
+        .as_str()
+        .filter(|it| !it.is_empty())
+        .map(|_| format!("+{}", whole(&it["program"]["commit"])));
+    row.push(whole(&it["version"]) + &commit.unwrap_or_default());
+    row.push(whole(&it["config_hash"]));
     row.push(fields(it, &["config_revision", "config_state"]).join(" "));
     row.push(whole(&it["certificate_expires_at"]).chars().take("2027-01-01T00:00".len()).collect());
     row.push(node["clock_offset_ms"].as_i64().map_or("-".to_owned(), |ms| format!("{ms:+}ms")));

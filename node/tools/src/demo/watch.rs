@@ -98,6 +98,11 @@ async fn add_examples(scenario: &Scenario, regional: &Reach) -> Result<(), Strin
             json!([{"permission": "allow", "action": "subscribe", "topic": format!("{denms}/#")}]),
         ),
         ("bans", json!({"as": "clientid", "who": "stolen-vehicle", "reason": "an example"})),
+        ("join-tokens", json!({"node_id": "spare", "count": 10, "approval": true})),
+        ("config", json!({"set": {"fleet.restarts_max": "2"}})),
+        ("files?name=speed-limits.json", json!({"town": 50, "roadworks": 30})),
+        ("queues", json!({"name": "claims", "topic_filter": "claims/#"})),
+        ("publish", json!({"topic": "claims/parked-car", "payload": "mirror", "qos": 1})),
     ];
     for (path, body) in examples.into_iter().chain(roadworks.map(|it| ("warnings", it))) {
         http::send(regional.admin, &format!("/api/v1/{path}"), body, ANSWER_WITHIN).await?;

@@ -7,6 +7,7 @@ use verge_mqtt_proto::session::OrderKey;
 
 use super::machine::{SealedEvent, SealedState};
 use crate::shard::api::SessionNo;
+use crate::shard::session::{Ownership, Session};
 
 /// A client, and the ownership epoch under which its log segment was written.
 type Segment = (ClientKey, Claim);
@@ -44,6 +45,20 @@ impl SealedLogs {
 
     pub(in crate::shard) fn iter(&self) -> impl Iterator<Item = (&Segment, &SessionNo)> {
         self.0.iter()
+    }
+
+    /// The subscriptions that the router still has for these sessions.
+    pub(in crate::shard) fn subscriptions<'a>(
+        &self,
+        session_of: impl Fn(SessionNo) -> Option<&'a Session>,
+    ) -> usize {
+        let routed = |it: &&Session| matches!(&it.ownership, Ownership::Sealed(sealed) if sealed.has_routes());
+        self.0
+            .values()
+            .filter_map(|no| session_of(*no))
+            .filter(routed)
+            .map(Session::subscription_count)
+            .sum()
     }
 
     pub(in crate::shard) fn len(&self) -> usize {
