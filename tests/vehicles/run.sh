@@ -33,8 +33,8 @@ fi
 export BIN_DIR JAR_DIR NPM_DIR PYTHONPATH="$here/../interop"
 unittest=("$venv/bin/python" -B -m unittest discover --verbose --start-directory "$here")
 [ $# -eq 0 ] || exec "${unittest[@]}" "$@"
-# The tests mostly wait, so three files run at a time. Each prints its output when it ends.
+# The tests mostly wait, so the files run side by side. Each prints its output when it ends.
 # shellcheck disable=SC2016
 find "$here" -maxdepth 1 -name 'test_*.py' -printf '%f\n' | sort |
-    xargs --max-procs 3 --max-args 1 bash -c 'out="$("$@" 2>&1)"; status=$?; echo "$out"; exit $status' \
+    xargs --max-procs 6 --max-args 1 bash -c 'out="$("$@" 2>&1)"; status=$?; echo "$out"; exit $status' \
         bash "${unittest[@]}" --pattern
