@@ -51,7 +51,10 @@ pub(in crate::fleet) fn wanted(
             File::open("/proc/self/exe").and_then(release::hash).unwrap_or_default()
         })
     };
-    if running().unwrap_or_else(|| own().clone()) == manifest.sha256 {
+    let has_its_size = || fs::metadata("/proc/self/exe").is_ok_and(|it| it.len() == manifest.bytes);
+    if running().or_else(|| has_its_size().then(|| own().clone())).as_ref()
+        == Some(&manifest.sha256)
+    {
         return Ok(None);
     }
     offer.release.trusted(&managed.release_keys)?;
