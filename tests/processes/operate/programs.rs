@@ -138,7 +138,7 @@ fn a_unit_that_loses_power_twice_in_its_trial_goes_back() {
     let site = Site::new();
     let (desk, key) = (desk(&site, &[]), release_key(&site, "release.key"));
     let mut unit = unit(&site, &desk, "rsu-1", &key);
-    let body = r#"if (!system("echo >>tried")) pause();"#;
+    let body = r#"if (!system("echo >>tried")) sleep(30);"#;
     desk.ctl(["program", "add", &signed(&site, "hangs", body, &CURRENT)]);
     for starts in 1..=2 {
         until("it is on trial", || fs::read(site.path("tried")).is_ok_and(|it| it.len() == starts));
