@@ -235,10 +235,11 @@ soak: soak-once ## The same, then hundreds of kills, long storms, and simulation
 	done
 
 .PHONY: storms checker
-checker: build test-deps ## Overlapping faults, power failures and operations on real nodes, in four layouts for each of CHECKER_SEEDS. Needs root.
+checker: build test-deps ## Overlapping faults, power failures and operations on real nodes, in six layouts for each of CHECKER_SEEDS. Needs root.
 	@$(STEP) "checker, a wiped disk" 1800 $(CHECKER) --wipe
 	@status=0; for seed in $(CHECKER_SEEDS); do \
-		for layout in "--regions 1" "--regions 1 --strict" "--regions 2" "--regions 2 --strict"; do \
+		for layout in "--regions 1" "--regions 1 --strict" "--regions 2" "--regions 2 --strict" \
+				"--confined near" "--regions 2 --confined far"; do \
 			$(STEP) "checker --seed $$seed $$layout" 3600 $(CHECKER) --seed $$seed $$layout || status=1; \
 		done; \
 	done; exit $$status
@@ -281,7 +282,10 @@ bench-files: build ## Files for updates: bytes over the backhaul, the rate besid
 	@deploy/unpack-servers.sh $(TARGET) nginx
 	tests/interop/files_bench.py $(BIN)/verge $(TARGET)/servers/bin/nginx
 
-.PHONY: bench-programs
+.PHONY: bench-leases bench-programs
+bench-leases: build ## What confining units adds to a handover between two of them.
+	$(TEST) --test processes operate::confinement_bench -- --ignored --nocapture
+
 bench-programs: build ## A program of 30 MB for 100 units: the time, and the bytes on each backhaul. It takes 6 GB of disk.
 	$(TEST) --test processes operate::programs::bench -- --ignored --nocapture
 

@@ -12,6 +12,7 @@
 pub mod copies;
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -32,6 +33,9 @@ pub const USER_PREFIX: &str = "user/";
 pub const ACL_PREFIX: &str = "acl/";
 /// The start of a ban's key.
 pub const BAN_PREFIX: &str = "ban/";
+
+/// The start of the subject of a role's rules.
+pub(crate) const ROLES: &str = "roles/";
 
 /// A built-in user.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +59,7 @@ pub struct Directory {
 #[derive(Debug, Default)]
 struct Inner {
     has_loose_names: bool,
+    has_login_rights: bool,
     users: BTreeMap<String, Arc<User>>,
     /// By key without [`ACL_PREFIX`]: the rules, and their JSON.
     acls: BTreeMap<String, (RuleSet, Box<[u8]>)>,
@@ -174,6 +179,28 @@ impl Directory {
     /// Says whether some link admits names as their clients spell them.
     pub fn set_loose_names(&self, has_any: bool) {
         self.inner.write().has_loose_names = has_any;
+    }
+
+    /// Says whether some link can make a superuser, or give a login rules of its own.
+    #[doc(hidden)]
+    pub fn set_login_rights(&self, has_any: bool) {
+        self.inner.write().has_login_rights = has_any;
+    }
+
+    pub(crate) fn has_login_rights(&self) -> bool {
+        self.inner.read().has_login_rights
+    }
+
+    /// Visits the rules of a subject, such as `all`, or of each role for `roles/`. `visit` must not use the database.
+    pub(crate) fn visit_rules(&self, subject: &str, mut visit: impl FnMut(&str, &RuleSet)) {
+        let inner = self.inner.read();
+        let from = inner.acls.range::<str, _>((Bound::Included(subject), Bound::Unbounded));
+        for (key, (rules, _)) in from {
+            match key.strip_prefix(subject) {
+                Some(rest) if rest.is_empty() || subject == ROLES => visit(rest, rules),
+                Some(_) | None => break,
+            }
+        }
     }
 
     /// The user whose roles a client has. One with a password is that client only if the password

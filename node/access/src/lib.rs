@@ -8,6 +8,7 @@
 //! | [`data`] | rules as JSON, TOML or database rows |
 //! | [`file`](mod@file) | ACL files of Verge, Mosquitto and EMQX |
 //! | [`policy`] | the ordered sources that decide a request |
+//! | [`readable`] | the most that a client of some name could read |
 //! | [`directory`], [`ban`], [`flapping`] | built-in users, their rules, and bans |
 //! | [`failures`], [`redact`] | delays after failed logins; tokens in logs |
 //! | [`hash`] | the password hashes of Mosquitto and EMQX |
@@ -27,6 +28,8 @@ pub mod hash;
 pub mod password;
 pub mod pattern;
 pub mod policy;
+#[doc(hidden)]
+pub mod readable;
 pub mod redact;
 pub mod rule;
 pub mod rule_set;

@@ -81,6 +81,20 @@ impl Pattern {
         }
     }
 
+    /// The pattern as a filter, whose levels with placeholders are what `fill` makes of them.
+    pub(crate) fn to_filter(
+        &self,
+        mut fill: impl FnMut(&Template) -> Option<String>,
+    ) -> Option<String> {
+        let levels = self.0.iter().map(|level| match level {
+            Level::Text(text) => Some(text.clone()),
+            Level::One | Level::AnyOne => Some("+".to_owned()),
+            Level::Rest | Level::AnyRest => Some("#".to_owned()),
+            Level::Template(template) => fill(template),
+        });
+        Some(levels.collect::<Option<Vec<_>>>()?.join("/"))
+    }
+
     /// The leading literal levels, joined by `/`. Every matching topic starts with them.
     pub(crate) fn prefix(&self, levels_max: usize) -> String {
         let texts = self.0.iter().take(levels_max).map_while(|level| match level {

@@ -233,14 +233,14 @@ impl Policy {
         roles
     }
 
-    fn files(&self) -> impl Iterator<Item = &RuleSet> {
+    pub(crate) fn files(&self) -> impl Iterator<Item = &RuleSet> {
         self.sources.iter().filter_map(|source| match source {
             Source::File(_, rules) => Some(&**rules),
             Source::Builtin | Source::Remote(_) => None,
         })
     }
 
-    fn roles_in_files(&self, client: &Client<'_>) -> impl Iterator<Item = String> {
+    pub(crate) fn roles_in_files(&self, client: &Client<'_>) -> impl Iterator<Item = String> {
         let name = client.username.filter(|_| client.has_shared_name());
         let is_for = |it: &&RuleSet| it.listener.as_ref().is_none_or(|it| it.0 == client.listener);
         let lists = self.files().filter(is_for).filter_map(move |rules| rules.roles.get(name?));

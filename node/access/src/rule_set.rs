@@ -1,6 +1,6 @@
 //! An ordered list of rules, of which the first that applies decides.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::client::Client;
 use crate::rule::{Action, Permission, Request, Rule, Topics};
@@ -75,6 +75,19 @@ impl RuleSet {
     pub(crate) fn claimable_names<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = &'a str> {
         let named = self.rules.iter().filter_map(|rule| rule.who.required("username"));
         topic.split('/').chain(named).take(if self.names_are_claimed { usize::MAX } else { 0 })
+    }
+
+    pub(crate) fn rules(&self) -> &[Rule] {
+        &self.rules
+    }
+
+    /// In order, all rules but those for other names and ClientIds.
+    pub(crate) fn rules_for(&self, client: &Client<'_>) -> Vec<&Rule> {
+        let Some(index) = &self.index else { return self.rules.iter().collect() };
+        let of_user = client.username.and_then(|user| index.by_user.get(user));
+        let lists = index.by_prefix.values().chain(of_user);
+        let places = lists.chain(index.by_client.get(client.client_id)).flatten();
+        BTreeSet::from_iter(places).into_iter().map(|place| &self.rules[*place]).collect()
     }
 
     /// The number of rules.

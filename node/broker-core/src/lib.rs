@@ -35,6 +35,7 @@ pub mod hub;
 pub mod internal;
 mod keep_alive;
 pub mod late;
+mod leases;
 mod leaves;
 pub mod ledger;
 mod liveness;

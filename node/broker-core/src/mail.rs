@@ -35,6 +35,8 @@ pub enum ToShard {
     ContactDropped(NodeKey),
     /// The answer to [`ToHub::Fence`], for this ticket and all before it.
     FencePassed(u64),
+    /// A server's word on this leaf's lease for a client.
+    Lease(verge_model::ClientKey, LeaseMail),
     /// A work queue's message for a worker.
     Offer(Box<verge_queues::Offer>),
     /// A step of shadows and jobs, for the first shard.
@@ -70,6 +72,7 @@ impl ToShard {
             | Self::ReleaseQos0
             | Self::ContactDropped(_)
             | Self::FencePassed(_)
+            | Self::Lease(..)
             | Self::Offer(_)
             | Self::Things(_)
             | Self::Answer(..)
@@ -87,6 +90,15 @@ impl fmt::Debug for ToShard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ToShard")
     }
+}
+
+/// What has become of a [lease](crate::leases).
+#[derive(Debug, Clone, Copy)]
+pub enum LeaseMail {
+    /// It is refused.
+    Refused(crate::leases::frame::Cause),
+    /// It will end, and this server takes the session.
+    Recalled(NodeKey),
 }
 
 /// Most unsent bytes.
@@ -133,6 +145,10 @@ pub enum ToHub {
     },
     /// A client of this leaf waits for these personal settings.
     WantSettings(Vec<String>),
+    /// This leaf's servers are to be told of its leases.
+    Leases,
+    /// This server's permissions have changed.
+    Policy,
     /// `mesh.topology` has been reloaded.
     Topology(verge_mesh_proto::internal::Stance),
     /// This node's listeners have changed.

@@ -211,8 +211,19 @@ pub struct ForwardRecord {
     pub routes: Option<RouteHead>,
 }
 
+/// What tells who may have the message of an encoded [`ForwardRecord`].
+pub(crate) struct Heading<'a> {
+    pub(crate) topic: &'a str,
+    pub(crate) stamp: Hlc,
+    pub(crate) is_plain: bool,
+    pub(crate) groups: Vec<&'a str>,
+}
+
 /// Fields of an encoded [`ForwardRecord`].
 struct Parts<'a> {
+    is_plain: bool,
+    groups: Vec<&'a str>,
+    stamp: Hlc,
     publisher: &'a [u8],
     topic: &'a [u8],
     trailer: &'a [u8],
@@ -329,16 +340,21 @@ impl ForwardRecord {
         Some(BuildHasherDefault::<DefaultHasher>::new().hash_one((publisher, topic)))
     }
 
+    pub(crate) fn heading(bytes: &[u8]) -> Option<Heading<'_>> {
+        let Parts { is_plain, groups, stamp, topic, .. } = Self::split(bytes)?;
+        Some(Heading { topic: str::from_utf8(topic).ok()?, stamp, is_plain, groups })
+    }
+
     fn split(bytes: &[u8]) -> Option<Parts<'_>> {
         // The fields of `ForwardTargets`, and those of `MessageRecord` before and after the publisher.
-        type Before<'a> = (bool, Vec<&'a [u8]>, MessageId);
+        type Before<'a> = (bool, Vec<&'a str>, MessageId);
         type After<'a> = (Hlc, Option<UnixMillis>, &'a [u8], u8, bool, Class, &'a [u8], &'a [u8]);
         let ([Self::VERSION, body @ ..] | [Self::VERSION_PASSED_ON, _, body @ ..]) = bytes else {
             return None;
         };
-        let ((_, publisher, (_, _, topic, ..)), trailer) =
+        let (((is_plain, groups, _), publisher, (stamp, _, topic, ..)), trailer) =
             postcard::take_from_bytes::<(Before<'_>, &[u8], After<'_>)>(body).ok()?;
-        Some(Parts { publisher, topic, trailer })
+        Some(Parts { is_plain, groups, stamp, publisher, topic, trailer })
     }
 
     fn decode_body(body: &[u8]) -> Result<Self, BadRecord> {

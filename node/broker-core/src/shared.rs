@@ -110,6 +110,7 @@ pub struct NodeShared {
     /// Sessions that came from other nodes.
     pub arrivals: Arrivals,
     pub(crate) leaves: crate::leaves::Leaves,
+    pub(crate) leases: crate::leases::Leases,
     pub(crate) keep_alives: crate::keep_alive::KeepAlives,
     pub(crate) departure: crate::departure::Departure,
     /// Routes that came late.
@@ -187,6 +188,7 @@ impl NodeShared {
             wills: PublishedWills::default(),
             arrivals: Arrivals::default(),
             leaves: <_>::default(),
+            leases: <_>::default(),
             keep_alives: <_>::default(),
             departure: <_>::default(),
             late: Notices::default(),

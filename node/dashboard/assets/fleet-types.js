@@ -83,6 +83,7 @@
  * @property {string | null} area
  * @property {string[]} hosts
  * @property {string[]} publish
+ * @property {string[]} [subscribe]
  */
 
 /**

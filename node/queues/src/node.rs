@@ -194,6 +194,16 @@ impl Queues {
         (self.behind.leaves, self.behind.far) = (leaves, far);
     }
 
+    /// The queue whose messages a frame asks for, and whether it is a pull or only tells of workers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wanted_by(&self, frame: &[u8]) -> Option<(Arc<Declared>, bool)> {
+        let (name, frame): (&str, Frame) = postcard::from_bytes(frame).ok()?;
+        let queue = Arc::clone(&self.queues.get(name)?.backlog.queue);
+        matches!(frame, Frame::Watch(_) | Frame::Pull(_))
+            .then(|| (queue, matches!(frame, Frame::Pull(_))))
+    }
+
     /// A peer's frame. `is_granted` says whether the peer may send a message, and `can_store` whether
     /// the disk has room.
     ///

@@ -165,6 +165,7 @@ impl Access {
     pub fn publish(&self) {
         let _turn = self.publishing.lock();
         self.directory.set_loose_names(self.state.load().has_loose_names());
+        self.directory.set_login_rights(self.state.load().has_login_rights());
         let policy = Arc::new(self.policy());
         for shard in self.shards.get().into_iter().flat_map(|shards| shards.iter()) {
             shard.put(ShardMail(Mail::Policy(Arc::clone(&policy))));

@@ -126,6 +126,14 @@ impl State {
             .any(|link| is_loose(link.section.kind) && link.section.name_field.is_none())
     }
 
+    /// Whether a token or a back end may make a superuser, or bring rules.
+    pub(super) fn has_login_rights(&self) -> bool {
+        use BackendKind::{Builtin, Certificate, File, PasswordFile};
+        self.links
+            .iter()
+            .any(|it| !matches!(it.section.kind, Certificate | PasswordFile | File | Builtin))
+    }
+
     /// What is wrong with the key sets just now.
     pub(crate) fn troubles(&self) -> impl Iterator<Item = String> {
         let of =

@@ -44,6 +44,10 @@ pub(crate) struct Peer {
     /// The sizes of unacknowledged `Watch` frames.
     asked: VecDeque<usize>,
     watched: BTreeSet<String>,
+    /// Watches and changes that wait for the check whether it may read them.
+    unchecked: Vec<Wanted>,
+    /// The watched things that it may not read.
+    withheld: BTreeSet<String>,
     unanswered: Queue<String>,
     /// The thing that is being answered, and its unsent documents.
     answering: Option<(String, Coverage, Vec<Key>)>,
@@ -54,6 +58,12 @@ pub(crate) struct Peer {
     sent: VecDeque<(usize, u64)>,
     /// How far it has stored the feed.
     pub(crate) stored: u64,
+}
+
+#[derive(Debug)]
+enum Wanted {
+    Thing(String),
+    Change(Key),
 }
 
 /// First in, first out, without repetitions.
@@ -92,7 +102,7 @@ impl Peer {
     }
 
     pub(crate) fn watches(&self, thing: &str) -> bool {
-        self.watched.contains(thing)
+        self.watched.contains(thing) && !self.withheld.contains(thing)
     }
 
     pub(crate) fn handle_follow(&mut self, seq: u64) {
@@ -102,12 +112,36 @@ impl Peer {
     pub(crate) fn handle_watch(&mut self, thing: String, begins: bool) {
         if !begins {
             self.watched.remove(&thing);
-        } else if self.watched.len().max(self.unanswered.len()) < WATCHED_MAX
+            self.withheld.remove(&thing);
+        } else if self.watched.len().max(self.unanswered.len() + self.unchecked.len()) < WATCHED_MAX
             && crate::is_thing(&thing)
         {
             self.watched.insert(thing.clone());
-            self.unanswered.push(thing);
+            self.withheld.remove(&thing);
+            self.unchecked.push(Wanted::Thing(thing));
         }
+    }
+
+    /// Sets aside what it may not read. Call it before [`Self::next_page`].
+    pub(crate) fn withhold(&mut self, is_hidden: impl Fn(&str) -> bool) {
+        for wanted in std::mem::take(&mut self.unchecked) {
+            let thing = match &wanted {
+                Wanted::Thing(thing) => thing,
+                Wanted::Change(key) => key.thing(),
+            };
+            if is_hidden(thing) {
+                self.withheld.extend(self.watched.get(thing).cloned());
+                continue;
+            }
+            match wanted {
+                Wanted::Thing(thing) => self.unanswered.push(thing),
+                Wanted::Change(key) => self.changed.push(key),
+            }
+        }
+    }
+
+    pub(crate) fn offer_withheld(&mut self) {
+        self.unchecked.extend(std::mem::take(&mut self.withheld).into_iter().map(Wanted::Thing));
     }
 
     pub(crate) fn handle_watching(&mut self) {
@@ -119,8 +153,8 @@ impl Peer {
     }
 
     pub(crate) fn note_change(&mut self, key: &Key, from: Option<u64>) {
-        if from != self.run() && self.watched.contains(key.thing()) {
-            self.changed.push(key.clone());
+        if from != self.run() && self.watches(key.thing()) {
+            self.unchecked.push(Wanted::Change(key.clone()));
         }
     }
 

@@ -3,6 +3,8 @@
 mod backhaul;
 mod ca_change;
 mod configuration;
+mod confinement;
+mod confinement_bench;
 mod desk;
 mod enrolment;
 mod grants;

@@ -79,6 +79,11 @@ impl MeshCore {
 
     pub(super) fn take_on_channel(&mut self, peer: NodeKey, number: u8, body: Bytes) {
         match Channel::ALL.get(usize::from(number)) {
+            Some(Channel::Queues | Channel::Things | Channel::KeepAlive)
+                if self.is_stranger(peer) =>
+            {
+                self.counters.frames_stray += 1;
+            }
             Some(channel) if self.has_channels(peer) => {
                 self.channels.push_back(ChannelEvent::Frame(peer, *channel, body));
             }

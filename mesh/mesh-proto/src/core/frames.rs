@@ -85,6 +85,9 @@ impl MeshCore {
     }
 
     fn take(&mut self, peer: NodeKey, frame: Frame, now: Now) -> Result<(), String> {
+        if !self.passes(peer, self.own.key(), &frame) {
+            return Ok(());
+        }
         let fx = &mut self.fx;
         match frame {
             Frame::Hello(_) => return Err("it sent a handshake on a stream".into()),

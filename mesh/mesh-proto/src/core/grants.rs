@@ -47,6 +47,11 @@ impl MeshCore {
         if std::mem::replace(&mut self.reviewed.version, version) == version {
             return;
         }
+        self.review_pairs();
+        if self.is_own_leaf() {
+            // Its confinement may have kept it from becoming a peer.
+            self.review_topology();
+        }
         let own = self.settings.get(&format!("{GRANT_PREFIX}{}", self.own.node_id));
         let own =
             own.and_then(|grant| Some(LinkFrame::Grant(postcard::to_stdvec(grant).ok()?).encode()));

@@ -209,6 +209,7 @@ impl MeshCore {
             {
                 continue;
             }
+            self.note_listed_shape(&listing);
             if let Some(leaves) = self.leaves.as_mut().filter(|_| listing.is_changing) {
                 leaves.change.note_announced(node, now.mono);
             }

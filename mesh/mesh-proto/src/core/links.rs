@@ -126,12 +126,15 @@ impl MeshCore {
             self.close_other_links(key, kind, now);
         }
         let (ours, theirs) = (self.take_greeting(key, kind), features.mode());
+        let is_leaf =
+            self.leaves.is_some() && hello.info.role == Role::Rsu && theirs.is_leaf_to(ours);
         let accepted = hello
             .validate(&self.own, self.version_max)
             .and_then(|()| if self.settings.is_revoked(key) { Err(REVOKED.into()) } else { Ok(()) })
             .and_then(|()| if is_copy { Err(COPIED.into()) } else { Ok(()) })
             .and_then(|()| self.check_modes(ours, theirs).map_err(|it| it.to_string()))
             .and_then(|()| self.membership.check(peer, &hello.info))
+            .and_then(|()| self.admit_shape(key, is_leaf).map_err(|it| it.to_string()))
             .and_then(|()| self.admit_by_grant(&hello.info).map_err(|it| it.to_string()))
             .and_then(|()| self.check_life(key, kind, &hello.info, now));
         if let Err(reason) = accepted {
@@ -146,8 +149,6 @@ impl MeshCore {
         }
         self.note_features(&hello.info, features);
         self.take_first_shape(theirs, now);
-        let is_leaf =
-            self.leaves.is_some() && hello.info.role == Role::Rsu && theirs.is_leaf_to(ours);
         self.establish(key, kind, hello, is_leaf, now);
         self.review_spare_links(key, now);
         self.settle();
@@ -222,6 +223,9 @@ impl MeshCore {
             self.fx.send_encoded(peer, lane, self.wall_clocks.reading(now));
         }
         self.present_grant(peer, kind);
+        if kind == LinkKind::Fast {
+            self.present_leases(&info);
+        }
         self.note_channel_link(peer, kind, true);
         let (shares, life) = (self.shares_sessions_with(&info), info.incarnation);
         let before = self.membership.info(peer).map(|before| before.log_id);

@@ -21,6 +21,7 @@ mod change;
 pub(crate) mod channels;
 mod clocks;
 mod commands;
+mod confinement;
 mod copies;
 mod features;
 mod first_routes;
@@ -105,6 +106,7 @@ pub struct MeshCore {
     sources: first_routes::Sources,
     starts: starts::Starts,
     reviewed: grants::Reviewed,
+    screening: confinement::Screening,
     /// From when a member that was not heard of since the start is taken to be away.
     settled_at: Millis,
     repair_due: Millis,
@@ -221,6 +223,7 @@ impl MeshCore {
             sources: <_>::default(),
             starts: <_>::default(),
             reviewed: <_>::default(),
+            screening: confinement::Screening::default(),
             twins: BTreeMap::new(),
             sought: BTreeMap::new(),
             relay_pace: <_>::default(),
@@ -382,7 +385,7 @@ impl MeshCore {
             self.answer_drains();
             self.answer_pass_ons();
         }
-        self.senders.push(self.membership.others(), &mut self.fx);
+        self.push_logs();
         self.receivers.push_due(&mut self.fx);
         let Self { regions, senders, leaves, .. } = self;
         let waits = |node, class| senders.pending_of(node, class);

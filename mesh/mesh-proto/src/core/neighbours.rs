@@ -147,7 +147,8 @@ impl MeshCore {
         if leaves.pairs.due.take_if(|due| *due <= now).is_none() {
             return;
         }
-        let chosen = pairs::choose(self.membership.units().collect());
+        let may_pair = |one, other| self.settings.grants.may_pair(one, other);
+        let chosen = pairs::choose(self.membership.units().collect(), may_pair);
         let before = std::mem::replace(&mut leaves.pairs.of, chosen);
         let changed = leaves.pairs.of.iter().filter(|(leaf, now)| before.get(leaf) != Some(now));
         for leaf in Vec::from_iter(changed.map(|(leaf, _)| *leaf)) {

@@ -35,6 +35,13 @@ impl MeshCore {
             self.counters.frames_stray += 1;
             return Ok(());
         };
+        let passes = match routed.from == peer {
+            true => self.passes(peer, routed.to, &frame),
+            false => self.passes_border(routed.from, routed.to, &frame),
+        };
+        if !passes {
+            return Ok(());
+        }
         if routed.to == self.own.key() {
             self.deliver_routed(&routed, frame, now);
         } else if self.serves_leaves() && routed.hops < ROUTED_HOPS_MAX {

@@ -124,8 +124,15 @@ impl MeshCore {
 
     pub(super) fn settings_link_up(&mut self, peer: NodeKey) {
         let can_fetch = self.peer_features.get(&peer).is_some_and(|it| it.mode().is_on_demand());
-        if can_fetch && self.is_leaf(peer) {
+        if (can_fetch || self.must_stay_leaf(peer)) && self.is_leaf(peer) {
             self.settings.begin_on_demand(peer, &mut self.fx);
+        }
+        // The cloud tier may not know yet that the unit is a leaf.
+        if self.own.role == Role::Cloud
+            && self.grants().enforces_leases()
+            && self.grants().confines(peer)
+        {
+            self.settings.withhold_personal(peer);
         }
         self.settings.peer_up(peer, &mut self.fx);
     }
@@ -136,6 +143,10 @@ impl MeshCore {
         if self.settings.copies.is_some() && !(is_server && self.accepts_relay(peer)) {
             return Ok(());
         }
-        self.settings.handle_personal(peer, body, &mut self.fx).map_err(|error| error.to_string())
+        let screen = self.screen_of(peer).cloned();
+        let withholds =
+            |name: &str| screen.as_ref().is_some_and(|it| it.withholds_user(peer, name));
+        let taken = self.settings.handle_personal(peer, body, withholds, &mut self.fx);
+        taken.map_err(|error| error.to_string())
     }
 }

@@ -313,6 +313,7 @@ impl MeshCore {
     ) {
         let is_own_server = self.is_own_server(peer) && self.accepts_relay(peer);
         let is_unit = self.greeted.get(&peer).is_some_and(|info| info.role == Role::Rsu);
+        let stays_leaf = self.must_stay_leaf(peer);
         let Some(leaves) = &mut self.leaves else { return };
         match frame {
             TopologyFrame::State { stance, is_leaf, version, verdict } => {
@@ -322,7 +323,7 @@ impl MeshCore {
                 }
                 // Only the handshake can show that, and it would end the leaves of the whole mesh.
                 let stance = if stance == Stance::Unaware { Stance::Unknown } else { stance };
-                let is_leaf = is_leaf && is_unit;
+                let is_leaf = is_leaf && is_unit || stays_leaf;
                 let voter = Voter { node: peer, is_regional: false, is_leaf, stance };
                 let is_news = self.membership.note_state(voter, version, now, &mut self.fx);
                 let has_changed = leaves.topology.unversioned.remove(&peer);
@@ -420,8 +421,11 @@ impl MeshCore {
     /// Whether news of a node may change the homes or the topology. That of a leaf cannot at a server that has
     /// chosen leaves, and comes by the thousand.
     pub(super) fn may_reshape(&self, node: NodeKey) -> bool {
-        let has_chosen = self.leaves.as_ref().is_some_and(|it| it.topology.obstacle.is_none());
-        !(has_chosen && self.serves_leaves() && self.membership.is_leaf(node))
+        !(self.has_chosen_leaves() && self.serves_leaves() && self.membership.is_leaf(node))
+    }
+
+    pub(super) fn has_chosen_leaves(&self) -> bool {
+        self.leaves.as_ref().is_some_and(|it| it.topology.obstacle.is_none())
     }
 
     /// The members, their stances or the verdicts may have changed.
@@ -459,7 +463,7 @@ impl MeshCore {
     fn wants_to_be_peer(&self) -> bool {
         self.leaves.as_ref().map(|leaves| &leaves.topology).is_some_and(|topology| {
             let is_new = topology.stored.lacks_routes && topology.has_heard;
-            topology.chosen == Stance::Full
+            topology.chosen == Stance::Full && !self.must_stay_leaf(self.own.key())
                 || topology.verdicts.values().any(|verdict| *verdict == Verdict::Full)
                 || is_new && self.membership.servers().next().is_none()
         })

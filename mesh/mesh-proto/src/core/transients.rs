@@ -144,6 +144,9 @@ impl MeshCore {
         if record.len() >= FRAME_BYTES_MAX {
             return false;
         }
+        if self.withholds_transient(to, &record) {
+            return true;
+        }
         let route = Route { to, lane: Lane::of(class) };
         let is_behind = self.leaves.iter().any(|it| it.transients.held.contains_key(&route));
         match if is_behind { Step::Hold } else { self.step_on(route) } {

@@ -22,6 +22,7 @@ use verge_storage::{LogBounds, LogKey, Numbering};
 use super::{CustodySnapshot, ForwardBounds};
 use crate::core::LogPlace;
 use crate::effects::Effects;
+use crate::grants::confinement::{LogRow, Passage};
 use crate::limits::{
     FORWARD_BACKLOG_BYTES, FORWARD_IN_FLIGHT_BYTES, FORWARD_PAGE_BYTES, RELAYED_IN_FLIGHT_BYTES,
 };
@@ -171,6 +172,11 @@ impl Senders {
         if self.held.get_mut(&peer).is_some_and(|holds| holds.remove(&why) && holds.is_empty()) {
             self.held.remove(&peer);
         }
+        self.resume(peer);
+    }
+
+    /// Looks at a peer's logs again.
+    pub(crate) fn resume(&mut self, peer: NodeKey) {
         self.touched.extend(Class::ALL.map(|class| (peer, class)));
     }
 
@@ -236,7 +242,12 @@ impl Senders {
     /// Sends what the windows allow, and asks for rows that are not in memory.
     ///
     /// `others`: how many other nodes there are.
-    pub(crate) fn push(&mut self, others: usize, fx: &mut Effects) {
+    pub(crate) fn push(
+        &mut self,
+        others: usize,
+        passage: impl Fn(NodeKey, LogRow, &Bytes) -> Passage,
+        fx: &mut Effects,
+    ) {
         for (peer, class) in std::mem::take(&mut self.touched) {
             if class != Class::Copies && self.held.contains_key(&peer) {
                 continue;
@@ -248,8 +259,16 @@ impl Senders {
                 false => FORWARD_IN_FLIGHT_BYTES,
             };
             while flow.may_send(bytes_max) {
-                let Some((seq, record)) = flow.backlog.pop_front() else { break };
+                let Some((seq, mut record)) = flow.backlog.pop_front() else { break };
                 let len = record.len();
+                match passage(peer, LogRow { class, seq }, &record) {
+                    Passage::Send => {}
+                    Passage::Withhold => record = Bytes::new(),
+                    Passage::Wait => {
+                        flow.backlog.push_front((seq, record));
+                        break;
+                    }
+                }
                 flow.backlog_bytes -= len;
                 if !Frame::carries(len) {
                     self.oversized += 1;
@@ -388,6 +407,9 @@ mod tests {
 
     const PEER: NodeKey = NodeKey(3);
     const CLASS: Class = Class::Control;
+    /// The sizes of records that do not pass.
+    const WITHHELD: usize = 77;
+    const WAITING: usize = 78;
 
     fn linked() -> (Senders, Effects) {
         let mut fx = Effects::default();
@@ -410,12 +432,18 @@ mod tests {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "a transcript shows whatever comes")]
     fn transcript(senders: &mut Senders, fx: &mut Effects) -> Vec<String> {
-        senders.push(1, fx);
+        let by_size = |_, _, record: &Bytes| match record.len() {
+            WITHHELD => Passage::Withhold,
+            WAITING => Passage::Wait,
+            _ => Passage::Send,
+        };
+        senders.push(1, by_size, fx);
         let writes = fx.batch.ops().len();
         fx.batch = verge_storage::Batch::new();
         std::iter::from_fn(|| fx.poll())
             .map(|output| match output {
                 Output::Send { frame, .. } => match Frame::decode(frame).unwrap().unwrap() {
+                    Frame::Forward(it) if it.record.is_empty() => format!("skip {}", it.seq),
                     Frame::Forward(forward) => format!("send {}", forward.seq),
                     other => format!("{other:?}"),
                 },
@@ -453,6 +481,19 @@ mod tests {
         senders.rows(PEER, CLASS, 6, vec![(6, record(1)), (7, record(1))], true);
         senders.appended(PEER, CLASS, 8, record(1));
         assert_eq!(transcript(&mut senders, &mut fx), ["send 6", "send 7", "send 8"]);
+    }
+
+    #[test]
+    fn a_withheld_row_keeps_its_number_and_one_that_waits_holds_up_the_next() {
+        let (mut senders, mut fx) = linked();
+        senders.peer_up(PEER, CLASS, &[], &mut fx);
+        for (seq, len) in (1..).zip([1, WITHHELD, WAITING, 1]) {
+            senders.appended(PEER, CLASS, seq, record(len));
+        }
+        assert_eq!(transcript(&mut senders, &mut fx), ["send 1", "skip 2"]);
+        senders.resume(PEER);
+        senders.push(1, |_, _, _| Passage::Send, &mut fx);
+        assert_eq!(transcript(&mut senders, &mut fx), ["send 3", "send 4"]);
     }
 
     #[test]

@@ -32,6 +32,9 @@ pub struct Grant {
     /// Earlier regions, in which it may still link to hand its sessions over. Only its setting has them.
     #[serde(skip)]
     pub draining_regions: Vec<String>,
+    /// Filters of the topics that it may read without a lease. `#` ends its confinement. Only its setting has them.
+    #[serde(skip)]
+    pub subscribe: Vec<String>,
 }
 
 /// How a handshake exceeds a grant.
@@ -53,6 +56,9 @@ pub enum Excess {
     /// A listener on another host.
     #[error("it advertises a listener on a host that is not granted")]
     Listener,
+    /// A confined leaf came back as a peer, which would be sent everything.
+    #[error("it is confined as a leaf, and greets as a unit that links to all nodes")]
+    Shape,
 }
 
 impl Grant {
@@ -68,6 +74,7 @@ impl Grant {
             draining: Vec::new(),
             draining_areas: Vec::new(),
             draining_regions: Vec::new(),
+            subscribe: Vec::new(),
         }
     }
 
@@ -75,8 +82,10 @@ impl Grant {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut value = postcard::to_stdvec(self).expect("a vector can grow");
-        if !self.draining_regions.is_empty() {
-            value = postcard::to_extend(&self.draining_regions, value).expect("a vector can grow");
+        let lists = [&self.draining_regions, &self.subscribe];
+        let count = lists.iter().rposition(|it| !it.is_empty()).map_or(0, |last| last + 1);
+        for list in &lists[..count] {
+            value = postcard::to_extend(list, value).expect("a vector can grow");
         }
         value.into()
     }
@@ -85,8 +94,9 @@ impl Grant {
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
         // The zeros are empty lists, for a value that ends before those that drain.
-        let (grant, draining_regions) = postcard::from_bytes(&[value, &[0; 3]].concat()).ok()?;
-        Some(Self { draining_regions, ..grant })
+        let (grant, draining_regions, subscribe) =
+            postcard::from_bytes(&[value, &[0; 4]].concat()).ok()?;
+        Some(Self { draining_regions, subscribe, ..grant })
     }
 
     /// Lets the node deliver what it has acknowledged under `before`.
@@ -178,6 +188,10 @@ impl Grant {
 
     pub(super) fn has_all_topics(&self) -> bool {
         self.publish.iter().any(|filter| filter == "#")
+    }
+
+    pub(super) fn reads_all_topics(&self) -> bool {
+        self.subscribe.iter().any(|filter| filter == "#")
     }
 
     pub(super) fn has_topic(&self, topic: &str) -> bool {

@@ -3,17 +3,21 @@
 //! Issuers are not confined, since they could sign any grant. Until enforcement is on, a violation is
 //! only counted, and in a mesh without any grant nothing is checked.
 
+#[doc(hidden)]
+pub mod confinement;
 mod grant;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use verge_model::{LatLon, NodeId, NodeKey, Role};
 
+use self::confinement::{CONFINEMENT_KEY, Confinement};
 pub use self::grant::{Excess, Grant};
 use crate::settings::{REVOKED_NODE_PREFIX, Setting};
 use crate::{MEMBERS_MAX, NodeInfo};
@@ -66,9 +70,14 @@ pub enum Violation {
     Decommission,
     /// It answered an uplink.
     Uplink,
+    /// It asked for a message, a retained value, a user or a document that no client of it may read.
+    Read,
+    /// It claimed a client or a session without a lease.
+    Claim,
 }
 
-const VIOLATIONS: [&str; 5] = ["handshake", "message", "relay", "decommission", "uplink"];
+const VIOLATIONS: [&str; 7] =
+    ["handshake", "message", "relay", "decommission", "uplink", "read", "claim"];
 
 /// The grants that a node knows. The mesh thread writes them, and shards and the admin API read them.
 #[derive(Debug, Default)]
@@ -79,6 +88,7 @@ pub struct Grants {
     has_draining_will: AtomicBool,
     version: AtomicU64,
     counts: [AtomicU64; VIOLATIONS.len()],
+    unleased: [AtomicU64; VIOLATIONS.len()],
     /// Each node's first violation since its grant was set or its handshake accepted.
     offenders: Mutex<BTreeMap<NodeKey, String>>,
 }
@@ -89,6 +99,7 @@ struct Table {
     /// The stamp of each grant, and of the last one that its node has drained.
     stamps: BTreeMap<NodeKey, (u64, Option<u64>)>,
     issuers: BTreeSet<NodeKey>,
+    confinement: Arc<Confinement>,
 }
 
 impl Table {
@@ -125,6 +136,13 @@ impl Grants {
         if let Some(Ok(node)) = revoked.map(str::parse::<NodeId>) {
             self.offenders.lock().remove(&node.key());
         }
+        if setting.key == CONFINEMENT_KEY {
+            let value = setting.value.as_deref().and_then(Confinement::decode);
+            self.table.write().confinement = Arc::new(value.unwrap_or_default());
+            // Those that still offend are named again.
+            self.offenders.lock().clear();
+            return self.changed();
+        }
         let Some(node) = subject_of(&setting.key) else { return };
         self.offenders.lock().remove(&node.key());
         self.table.write().apply(node, setting);
@@ -160,6 +178,55 @@ impl Grants {
     /// Whether violations are refused.
     pub fn is_enforced(&self) -> bool {
         self.is_enforced.load(Ordering::Acquire)
+    }
+
+    /// What the mesh has chosen for its leaves.
+    #[doc(hidden)]
+    pub fn confinement(&self) -> Arc<Confinement> {
+        Arc::clone(&self.table.read().confinement)
+    }
+
+    /// Whether a leaf is refused what goes beyond its leases.
+    #[doc(hidden)]
+    pub fn enforces_leases(&self) -> bool {
+        self.is_enforced() && self.table.read().confinement.is_enforced
+    }
+
+    /// Whether a node needs leases while it is a leaf.
+    #[doc(hidden)]
+    pub fn confines(&self, node: NodeKey) -> bool {
+        self.is_active() && {
+            let table = self.table.read();
+            let is_confined = |grant: &Grant| grant.role == Role::Rsu && !grant.reads_all_topics();
+            !table.issuers.contains(&node)
+                && table.grants.get(&node).is_some_and(|(_, grant)| is_confined(grant))
+        }
+    }
+
+    /// The area that a node is granted.
+    #[doc(hidden)]
+    pub fn area(&self, node: NodeKey) -> Option<(LatLon, u32)> {
+        self.table.read().grants.get(&node)?.1.area
+    }
+
+    /// The metres between the areas of two nodes, if both have one.
+    #[doc(hidden)]
+    pub fn gap_m(&self, one: NodeKey, other: NodeKey) -> Option<f64> {
+        let ((here, radius), (there, other_radius)) = self.area(one).zip(self.area(other))?;
+        Some(here.distance_m(there) - f64::from(radius) - f64::from(other_radius))
+    }
+
+    /// Whether two leaves may be neighbours, who trust each other with their clients.
+    #[doc(hidden)]
+    pub fn may_pair(&self, one: NodeKey, other: NodeKey) -> bool {
+        let metres_max = f64::from(self.table.read().confinement.roaming_distance_m);
+        !self.enforces_leases() || self.gap_m(one, other).is_none_or(|gap| gap <= metres_max)
+    }
+
+    /// A node's name, for messages.
+    #[doc(hidden)]
+    pub fn name(&self, node: NodeKey) -> String {
+        self.table.read().grants.get(&node).map_or(node.to_string(), |(name, _)| name.to_string())
     }
 
     /// A node's grant.
@@ -228,8 +295,21 @@ impl Grants {
     /// Counts a violation. Returns whether it is refused.
     #[cold]
     pub fn refuses(&self, node: NodeKey, kind: Violation, what: impl Display) -> bool {
-        let name = self.table.read().grants.get(&node).map(|(name, _)| name.to_string());
-        self.note(node, kind, format_args!("{}: {what}", name.unwrap_or_else(|| node.to_string())))
+        self.note(node, kind, format_args!("{}: {what}", self.name(node)))
+    }
+
+    /// Counts a request beyond a leaf's leases. An honest leaf makes some too, so it names no offender.
+    #[doc(hidden)]
+    pub fn count_unleased(&self, node: NodeKey, kind: Violation) {
+        self.unleased[kind as usize].fetch_add(1, Ordering::Relaxed);
+        self.counts[kind as usize].fetch_add(self.is_offender(node).into(), Ordering::Relaxed);
+    }
+
+    /// The number of requests beyond leases, of each kind.
+    #[doc(hidden)]
+    pub fn unleased(&self) -> [(&'static str, u64); 2] {
+        let count = |at: usize| (VIOLATIONS[at], self.unleased[at].load(Ordering::Relaxed));
+        [Violation::Read, Violation::Claim].map(|kind| count(kind as usize))
     }
 
     /// The number of violations of each kind.
@@ -264,7 +344,8 @@ impl Grants {
     }
 
     /// Rises with every change.
-    pub(crate) fn version(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
@@ -285,8 +366,11 @@ impl Grants {
     }
 
     fn note(&self, node: NodeKey, kind: Violation, line: impl Display) -> bool {
+        let is_of_leases = matches!(kind, Violation::Read | Violation::Claim);
         self.counts[kind as usize].fetch_add(1, Ordering::Relaxed);
-        let (mut offenders, refused) = (self.offenders.lock(), self.is_enforced());
+        self.unleased[kind as usize].fetch_add(is_of_leases.into(), Ordering::Relaxed);
+        let refused = if is_of_leases { self.enforces_leases() } else { self.is_enforced() };
+        let mut offenders = self.offenders.lock();
         if !offenders.contains_key(&node) && offenders.len() < MEMBERS_MAX {
             let detail: String = line.to_string().chars().take(DETAIL_CHARS_MAX).collect();
             tracing::warn!(detail, refused, "a node exceeds its grant");

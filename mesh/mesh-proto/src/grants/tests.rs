@@ -135,3 +135,11 @@ fn the_same_or_a_wider_area_does_not_drain() {
         assert_eq!(next.is_draining(), drains);
     }
 }
+
+#[test]
+fn the_filters_to_read_follow_all_that_an_earlier_release_decodes() {
+    let reading = Grant { subscribe: vec!["map/#".into()], ..grant() };
+    assert!(reading.encode().starts_with(&grant().encode()));
+    assert_eq!(Grant::decode(&reading.encode()), Some(reading));
+    assert!(grants(false).confines(unit().key()) && !grants(true).enforces_leases());
+}

@@ -28,8 +28,10 @@
 //! beyond the sealed session.
 
 pub mod frame;
+mod heading;
 pub mod import;
 
+pub(crate) use self::heading::{Heading, Kind};
 pub use frame::{
     Body, Cursor, EntryState, FrameError, HandoverFrame, Offer, Refusal, SealedHeader, TakenLog,
     TransferEntry,

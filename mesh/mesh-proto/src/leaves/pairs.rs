@@ -43,7 +43,10 @@ fn in_space(position: LatLon) -> [i64; 3] {
 }
 
 /// The neighbours of each unit, sorted.
-pub(crate) fn choose(mut units: Vec<Unit<'_>>) -> BTreeMap<NodeKey, Vec<NodeKey>> {
+pub(crate) fn choose(
+    mut units: Vec<Unit<'_>>,
+    may_pair: impl Fn(NodeKey, NodeKey) -> bool,
+) -> BTreeMap<NodeKey, Vec<NodeKey>> {
     // `rsu-9` is beside `rsu-10`.
     units.sort_unstable_by_key(|unit| (unit.info.node_id.as_str().len(), &unit.info.node_id));
     let places = Vec::from_iter(units.iter().map(|unit| unit.info.position.map(in_space)));
@@ -72,6 +75,7 @@ pub(crate) fn choose(mut units: Vec<Unit<'_>>) -> BTreeMap<NodeKey, Vec<NodeKey>
     }
     pairs.sort_unstable();
     pairs.dedup();
+    pairs.retain(|it| may_pair(units[it.first].info.key(), units[it.second].info.key()));
     let mut chosen = vec![Vec::new(); units.len()];
     for Pair { first, second, .. } in pairs {
         if [first, second].iter().all(|at| chosen[*at].len() < units[*at].neighbours_max.into()) {
@@ -107,7 +111,8 @@ mod tests {
     }
 
     fn neighbours(infos: &[NodeInfo], neighbours_max: u8) -> Vec<Vec<usize>> {
-        let chosen = choose(infos.iter().map(|info| Unit { info, neighbours_max }).collect());
+        let chosen =
+            choose(infos.iter().map(|info| Unit { info, neighbours_max }).collect(), |_, _| true);
         let numbers = |info: &NodeInfo| {
             (0..infos.len()).filter(|at| chosen[&info.key()].contains(&infos[*at].key())).collect()
         };

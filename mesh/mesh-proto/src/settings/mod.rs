@@ -118,6 +118,7 @@ pub(crate) struct Settings {
     pub(crate) watchers: Option<Box<Watchers>>,
     /// The linked peers that are such leaves.
     on_demand: BTreeSet<NodeKey>,
+    without_personal: BTreeSet<NodeKey>,
     grant_copies: GrantCopies,
     announce_from: Millis,
     /// Whether this node is a roadside unit.
@@ -201,6 +202,7 @@ impl Settings {
     pub(crate) fn peer_down(&mut self, peer: NodeKey) {
         self.pulls.remove(&peer);
         self.matched.remove(&peer);
+        self.without_personal.remove(&peer);
         self.end_on_demand(peer);
         self.has_progress = true;
     }
@@ -232,6 +234,11 @@ impl Settings {
         }
     }
 
+    /// Leaves personal settings out of the answers to a unit that regional nodes give them to.
+    pub(crate) fn withhold_personal(&mut self, peer: NodeKey) {
+        self.without_personal.insert(peer);
+    }
+
     pub(crate) fn handle_frame(&mut self, peer: NodeKey, frame: SettingsFrame, fx: &mut Effects) {
         if self.authority.is_none() {
             return;
@@ -255,6 +262,8 @@ impl Settings {
                 self.pull_next(peer, fx);
             }
             SettingsFrame::Ask { bucket, after, has } => {
+                let scope =
+                    if self.without_personal.contains(&peer) { Scope::Common } else { scope };
                 let (page, more) =
                     self.table.page(scope, bucket, &after, &has.into_iter().collect());
                 send(peer, SettingsFrame::Settings { page, more }, fx);

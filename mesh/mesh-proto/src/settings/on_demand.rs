@@ -108,11 +108,17 @@ impl Settings {
         self.watchers.iter_mut().for_each(|watchers| watchers.flush(fx));
     }
 
+    /// A leaf asks again for the users that it was refused.
+    pub(crate) fn offer_withheld(&mut self, leaf: NodeKey, fx: &mut Effects) {
+        self.watchers.iter_mut().for_each(|watchers| watchers.offer_withheld(leaf, fx));
+    }
+
     /// A frame that only a later release knows is skipped.
     pub(crate) fn handle_personal(
         &mut self,
         peer: NodeKey,
         body: &[u8],
+        withholds_user: impl Fn(&str) -> bool,
         fx: &mut Effects,
     ) -> Result<(), TooManyWatches> {
         let Ok(frame) = postcard::from_bytes(body) else { return Ok(()) };
@@ -121,7 +127,7 @@ impl Settings {
             let verify = |setting: &_| is_genuine(peer, setting, authority.as_deref(), revoked);
             copies.handle_frame(peer, frame, verify, table, fx);
         } else if let Some(watchers) = watchers {
-            watchers.handle_frame(peer, frame, table, fx)?;
+            watchers.handle_frame(peer, frame, table, withholds_user, fx)?;
         }
         Ok(())
     }

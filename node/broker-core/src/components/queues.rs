@@ -1,8 +1,11 @@
 //! Drives the node's [work queues](verge_queues).
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use verge_mesh_proto::grants::Violation;
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{Channel, MeshCore};
 use verge_model::internal::component::Status;
@@ -31,6 +34,16 @@ pub(crate) struct WorkQueues {
     targets_due: Millis,
     /// See [`QueueMail::Drain`].
     drain: Option<bool>,
+    /// The last requests of leaves that may not read their queue. Their leases may be on the other link.
+    withheld: BTreeMap<Request, Inbound>,
+    withheld_due: Millis,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Request {
+    leaf: NodeKey,
+    queue: Arc<str>,
+    is_pull: bool,
 }
 
 /// A peer's message, and when it arrives.
@@ -49,7 +62,14 @@ pub(crate) enum QueueRows {
 impl WorkQueues {
     pub(super) fn new(shared: &NodeShared) -> Self {
         let queues = Queues::new(shared.node, shared.first_queue_seq());
-        Self { queues, due: Millis(0), targets_due: Millis(0), drain: None }
+        Self {
+            queues,
+            due: Millis(0),
+            targets_due: Millis(0),
+            drain: None,
+            withheld: BTreeMap::new(),
+            withheld_due: Millis(0),
+        }
     }
 
     pub(crate) fn handle_mail(&mut self, mail: QueueMail, cx: &mut Context<'_>) {
@@ -80,6 +100,26 @@ impl WorkQueues {
 
     pub(crate) fn handle_member_down(&mut self, node: NodeKey, cx: &mut Context<'_>) {
         self.call(cx, |queues, _| queues.recall(node));
+    }
+
+    /// Keeps a frame by which a leaf asks for messages that no client of it may take. Returns whether it did.
+    fn withhold(&mut self, frame: &Inbound, body: &[u8], cx: &mut Context<'_>) -> bool {
+        let (leaf, grants) = (frame.from, &cx.shared.grants);
+        if cx.shared.leaves.is_leaf() && grants.enforces_leases() && grants.confines(leaf) {
+            // Only a server knows its leases, and is given this backlog.
+            return cx.core.is_leaf(leaf) && self.queues.wanted_by(body).is_some();
+        }
+        let wanted = cx.core.screens(leaf).then(|| self.queues.wanted_by(body));
+        let Some((queue, is_pull)) = wanted.flatten() else { return false };
+        let request = Request { leaf, queue: Arc::clone(&queue.name), is_pull };
+        self.withheld.remove(&request);
+        if cx.shared.leases.table().shows_group(leaf, queue.share_group.as_str(), cx.shared) {
+            return false;
+        }
+        grants.count_unleased(leaf, Violation::Read);
+        self.withheld.extend(grants.enforces_leases().then(|| (request, frame.clone())));
+        self.due = self.due.min(cx.now.mono + TARGETS_PERIOD);
+        grants.enforces_leases()
     }
 
     /// Calls the core with all queues declared, and carries out what that causes. A step follows at the end of the turn.
@@ -151,12 +191,16 @@ impl Component for WorkQueues {
     }
 
     fn handle_link_down(&mut self, peer: NodeKey, cx: &mut Context<'_>) {
+        self.withheld.retain(|request, _| request.leaf != peer);
         self.call(cx, |queues, _| queues.handle_link_down(peer));
     }
 
     fn handle_frame(&mut self, frame: &Inbound, cx: &mut Context<'_>) {
         let (can_store, at) = (!cx.shared.storage.is_refusing(), cx.now.wall);
         frame.read::<Self>(cx.shared, |body, is_granted| {
+            if self.withhold(frame, body, cx) {
+                return Ok(());
+            }
             let is_granted = &|record: &MessageRecord| is_granted(Transfer { record, at });
             self.call(cx, |queues, io| {
                 queues.handle_frame((frame.from, body), (is_granted, can_store), io)
@@ -178,7 +222,14 @@ impl Component for WorkQueues {
                 note_leaves(cx.core, &mut self.queues);
             }
         }
-        self.due = self.call(cx, Queues::step).unwrap_or(NEVER);
+        if self.withheld_due <= cx.now.mono {
+            self.withheld_due = cx.now.mono + TARGETS_PERIOD;
+            std::mem::take(&mut self.withheld)
+                .values()
+                .for_each(|frame| self.handle_frame(frame, cx));
+        }
+        let retry = if self.withheld.is_empty() { NEVER } else { self.withheld_due };
+        self.due = self.call(cx, Queues::step).unwrap_or(NEVER).min(retry);
         work.is_holding.store(!self.queues.is_empty(), Ordering::Relaxed);
         work.is_stranded
             .store(self.drain.is_some() && !self.queues.has_targets(), Ordering::Relaxed);
@@ -213,7 +264,7 @@ fn targets(core: &MeshCore, drain: Option<bool>) -> Vec<NodeKey> {
         };
         takes.then(|| ((!is_regional, !is_near, info.key().0 ^ own.key().0), info.key()))
     });
-    std::collections::BTreeMap::from_iter(ranked).into_values().collect()
+    BTreeMap::from_iter(ranked).into_values().collect()
 }
 
 fn note_leaves(core: &MeshCore, queues: &mut Queues) {

@@ -82,6 +82,9 @@ impl Component for Things {
     }
 
     fn handle_link_up(&mut self, peer: Peer, cx: &mut Context<'_>) {
+        if cx.shared.leaves.is_server() && cx.core.is_leaf(peer.node) {
+            cx.shared.leases.table().note_leaf(peer.node);
+        }
         self.pass_link(Input::LinkUp(peer), cx);
     }
 

@@ -43,7 +43,8 @@ impl Hub {
     ) {
         if class == Class::Copies {
             self.accept_copy(CopiedLog { origin, log_id }, record);
-        } else {
+        } else if !record.is_empty() {
+            // An empty one stands for a message that a server has withheld.
             let first = self.batch.ops().len();
             let lent = self.shared.leaves.may_be_leaf().then(|| Onward::of(record).lent).flatten();
             let plan = self.plan_from_afar(origin, record, again, now);

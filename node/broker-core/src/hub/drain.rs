@@ -55,7 +55,10 @@ impl Hub {
                 CoreOutput::Persist { batch, ticket } => self.persist(batch, ticket),
                 CoreOutput::MemberUp(info) => self.member_up(info),
                 CoreOutput::Service { node, .. } => self.refresh_peer(node),
-                CoreOutput::Forgotten { node, messages } => self.forgotten(node, messages),
+                CoreOutput::Forgotten { node, messages } => {
+                    self.forget_leases(node);
+                    self.forgotten(node, messages);
+                }
                 CoreOutput::MemberDown(node) => {
                     self.refresh_peer(node.key());
                     // Its links may take seconds longer to end.
@@ -84,9 +87,7 @@ impl Hub {
                     }
                 }
                 CoreOutput::RemoteRoutes { origin, added, removed } => {
-                    self.promise_routes(&added);
-                    self.shared.router.set_remote(origin, &added, &removed);
-                    self.part.note_routes(origin, &added, &removed);
+                    self.take_remote_routes(origin, added, removed);
                 }
                 CoreOutput::RemoteHead { origin, head } => match &mut self.lending {
                     Some(lending) => lending.routes.set_head(origin, head),

@@ -46,7 +46,7 @@ impl Hub {
             }
             answer.frame.compared += 1;
             let kept = self.shared.retained.version(&topic);
-            if kept != version {
+            if kept < version || kept > version && self.shows_retained(leaf, &topic, true) {
                 self.add_to(&mut answer, topic, kept > version);
             }
         }
@@ -70,11 +70,32 @@ impl Hub {
         }
     }
 
+    /// A leaf may read these filters now. It may lack their values, although it has had routes for them.
+    pub(super) fn tell_of_opened(&mut self, leaf: NodeKey, filters: &[String], now: Now) {
+        let Self { part: Part::Server(server), shared, planner, .. } = self else { return };
+        let all = filters.iter().flat_map(|it| shared.retained.matches(it, now.wall, usize::MAX));
+        for message in all {
+            let topic = message.topic.as_str();
+            let value = shared.retained.get(topic).filter(|value| value.is_shared(topic));
+            if value.is_some_and(|value| {
+                planner.nodes_wanting(&message, &value).contains(&leaf)
+                    || server.pins.leaves_of(topic).contains(&leaf)
+            }) {
+                server.changed.entry(leaf).or_default().insert(message.topic.clone());
+            }
+        }
+        self.send_changes(now);
+    }
+
     /// Sends that news, also to the leaves that hold a replaced value and are not sent its successor.
     pub(super) fn send_changes(&mut self, now: Now) {
         let Self { part: Part::Server(server), shared, planner, core, .. } = self else { return };
+        // A leaf must forget its own value when that is replaced, whatever it may read.
+        let mut authors = BTreeSet::<(NodeKey, Box<str>)>::new();
         for old in shared.retained.take_replaced() {
             let Some(message) = &old.message else { continue };
+            authors
+                .extend(core.screens(old.node).then(|| (old.node, message.topic.as_str().into())));
             let Some(new) = shared.retained.get(message.topic.as_str()) else { continue };
             let told =
                 planner.nodes_wanting(&new.publication(&message.topic, shared, now.wall), &new);
@@ -90,7 +111,13 @@ impl Hub {
             }
         }
         while let Some((node, topics)) = server.changed.pop_first() {
+            let is_shown = |topic: &&str| {
+                !core.screens(node)
+                    || authors.contains(&(node, (*topic).into()))
+                    || shared.leases.table().shows_retained(node, topic, false, shared)
+            };
             let topics = topics.iter().map(TopicName::as_str).filter(|_| core.is_leaf(node));
+            let topics = topics.filter(is_shown);
             let keys =
                 topics.map(|it| Key { topic: it.into(), version: shared.retained.version(it) });
             // Even the longest topics then fit a frame.
@@ -121,7 +148,8 @@ impl Hub {
             let value = self.shared.retained.get(topic).filter(|value| value.is_shared(topic));
             if value.is_some_and(|value| {
                 is_pinned || self.planner.nodes_wanting(&message, &value).contains(&leaf)
-            }) {
+            }) && self.shows_retained(leaf, topic, true)
+            {
                 self.add_to(answer, topic.into(), listed.wants_values);
             }
             if answer.cost >= FETCH_BYTES {

@@ -218,6 +218,7 @@ impl Hub {
             }
             Ok(LeafFrame::Probe) => self.core.send_leaf_frame(peer, &LeafFrame::Alive.encode()),
             Ok(LeafFrame::Alive) => {}
+            Ok(LeafFrame::Lease(frame)) => self.take_lease_frame(peer, frame, now),
             Err(_) => self.shared.counters.bad_frame(1),
         }
     }

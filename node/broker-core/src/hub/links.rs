@@ -34,6 +34,7 @@ impl Hub {
         self.note_heard(peer);
         self.note_versions();
         self.reset_leaf_link(peer);
+        self.reset_lease_link(peer, now);
         self.reset_directory_link(peer);
         self.bulk_forms.reset_link(peer);
         match self.core.holds_for(peer) {
@@ -50,6 +51,7 @@ impl Hub {
     /// No frame reaches the peer.
     pub(super) fn unlinked(&mut self, peer: NodeKey, now: Now) {
         self.reset_leaf_link(peer);
+        self.reset_lease_link(peer, now);
         self.reset_directory_link(peer);
         self.bulk_forms.reset_link(peer);
         let is_stranger = self.shared.leaves.is_leaf() && self.core.info(peer).is_none();

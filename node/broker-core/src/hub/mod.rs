@@ -24,6 +24,7 @@ mod drain;
 mod fetch;
 mod keep_alive;
 mod learn;
+mod leases;
 mod leaves;
 mod links;
 mod live;
@@ -117,6 +118,7 @@ pub struct Hub {
     progress: catch_up::Progress,
     cut_off: cut_off::Review,
     part: leaves::Part,
+    leasing: leases::Leasing,
     change: change::Change,
     absences: absences::HiddenAbsences,
     /// Only a leaf has it.
@@ -144,9 +146,12 @@ impl Hub {
     #[must_use]
     pub fn new(config: HubConfig, mut core: MeshCore, shared: Arc<NodeShared>) -> Self {
         core.pack_messages(crate::record::ForwardRecord::flow_of);
+        shared.leases.holdings.set_telling(shared.grants.is_active());
+        core.screen_leaves(Arc::new(crate::leases::Screening(Arc::clone(&shared))));
         let mut this = Self {
             planner: Planner::of_hub(&shared),
             part: leaves::Part::Peer,
+            leasing: <_>::default(),
             change: <_>::default(),
             absences: <_>::default(),
             lending: None,
@@ -241,7 +246,12 @@ impl Hub {
     #[doc(hidden)]
     pub fn receive(&mut self, mail: ToHub, now: Now) {
         self.core.watch_wall_clock(now);
+        if self.shared.leases.holdings.has_news() {
+            self.tell_leases(now);
+        }
         match mail {
+            ToHub::Leases => {}
+            ToHub::Policy => self.follow_rights(now),
             ToHub::Released(mail) => self.receive_released(mail, now),
             ToHub::Queues(mail) => {
                 self.with_components(now, |all, cx| all.queues.handle_mail(mail, cx))
@@ -428,6 +438,7 @@ impl Hub {
             .chain(self.directory.coverage.poll_timeout())
             .chain(self.own_sessions_due())
             .chain(self.change.due)
+            .chain(self.leasing.due)
             .chain(self.absences.poll_timeout())
             .chain(self.lending.as_ref().and_then(|lending| lending.poll_timeout()))
             .fold(own, Millis::min);
@@ -468,6 +479,9 @@ impl Hub {
             self.drain(now);
         }
         self.restate(now);
+        if self.shared.leaves.are_used() {
+            self.end_lease_turn(now);
+        }
         self.share_route_head();
         let is_open = !self.batch.is_empty() || !self.durable.is_empty();
         if is_open && !self.may_gather(now.mono) {

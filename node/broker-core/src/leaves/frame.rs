@@ -23,6 +23,7 @@ pub(crate) enum LeafFrame {
     /// The leaf waits for any frame of the server, such as `Alive`.
     Probe,
     Alive,
+    Lease(crate::leases::frame::LeaseFrame),
 }
 
 /// Which retained value of a topic the sender has, if any.

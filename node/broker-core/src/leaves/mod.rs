@@ -136,6 +136,12 @@ impl NodeShared {
         self.leaves.is_leaf()
     }
 
+    /// Whether a member serves clients and is no leaf.
+    #[doc(hidden)]
+    pub fn is_peer(&self, node: NodeKey) -> bool {
+        self.leaves.servers.read().contains(&node)
+    }
+
     /// What leaves have sent to this node for nobody.
     #[doc(hidden)]
     pub fn leaves_metric(&self) -> Metric {

@@ -109,6 +109,7 @@ impl Shard {
                 self.partition.miss_no_more(node);
             }
             ToShard::FencePassed(upto) => super::handover::fence::passed(self, upto, now),
+            ToShard::Lease(client, mail) => super::handover::leases::take(self, &client, mail, now),
             ToShard::QueuesChanged => membership::review_all(self, now),
             ToShard::Offer(offer) => workers::send::take_offer(self, *offer, now),
             ToShard::Things(step) => things::commit(self, *step, now),
@@ -148,7 +149,10 @@ impl Shard {
             Mail::RouteHead { token, head } => self.routed(token, head, now),
             Mail::Flushed { owner, head } => self.flushed(owner, head, now),
             Mail::PasswordChecked { conn, verdict } => self.password_checked(conn, verdict, now),
-            Mail::Policy(policy) => self.authz.set_policy(policy, &self.shared),
+            Mail::Policy(policy) => {
+                super::access::leases::share_policy(self, &policy);
+                self.authz.set_policy(policy, &self.shared);
+            }
             Mail::Authorized { conn, question, answer, ttl } => {
                 self.authorized(conn, (question, answer), ttl, now);
             }

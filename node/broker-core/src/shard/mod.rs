@@ -453,6 +453,9 @@ impl Shard {
         if !self.planner.collector.requests.is_empty() {
             things::end_turn(self);
         }
+        if self.shared.leases.holdings.take_need_for_mail() {
+            self.turn.outputs.push_back(ShardAction::Hub(crate::mail::ToHub::Leases));
+        }
         self.turn.close(&self.shared.copies, now.mono);
         self.tally.flush(&self.shared);
     }

@@ -53,7 +53,9 @@ impl ThingDriver {
         run: u64,
         wake: impl Fn() + Send + Sync + 'static,
     ) -> Result<Self, StoreError> {
-        let core = Things::open(shared.store_handle(), run, settings.documents_max)?;
+        let mut core = Things::open(shared.store_handle(), run, settings.documents_max)?;
+        let node = Arc::clone(shared);
+        core.screen_readers(Box::new(move |peer, thing| node.shows_thing(peer, thing)));
         shared.things.on.get_or_init(|| Running { settings, wake: Box::new(wake) });
         *shared.things.overview.lock() = core.overview().into();
         stored.iter().for_each(|it| shared.things.apply_setting(it));
@@ -100,6 +102,7 @@ impl ThingDriver {
                 core.handle_link_up(peer.node, (peer.is_regional, peer.is_in_region), now)
             }
             Input::LinkDown(peer) => core.handle_link_down(peer),
+            Input::Widened(peer) => core.offer_withheld(peer),
             Input::Frame(frame) => frame.read::<component::Things>(shared, |body, is_granted| {
                 core.handle_frame(frame.from, body, |thing, is_own| {
                     is_granted(Change { thing, is_own })

@@ -82,6 +82,8 @@ pub(crate) enum Input {
     Members(Members),
     LinkUp(Peer),
     LinkDown(NodeKey),
+    /// A leaf may read more than before.
+    Widened(NodeKey),
     Frame(Inbound),
     Committed(bool),
     Overview(Box<dyn FnOnce(Overview) + Send>),

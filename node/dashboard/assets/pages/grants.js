@@ -30,6 +30,7 @@ export function grantTable(after) {
       { title: 'Area', cell: ({ grant }) => (grant.area ? code(grant.area) : 'anywhere') },
       { title: 'Hosts', cell: (it) => lines(it.grant.hosts, 'any') },
       { title: 'May publish on', cell: (it) => lines(it.grant.publish, 'nothing') },
+      { title: 'Also reads', cell: (it) => lines(it.grant.subscribe ?? [], '') },
       {
         title: 'Draining',
         cell: (it) => lines([...it.draining, ...it.draining_areas, ...it.draining_regions], ''),
@@ -43,7 +44,8 @@ export function grantEditor() {
   const role = select(Object.entries(NODE_ROLES));
   const region = input({ placeholder: 'That of the issuer' });
   const [area, hosts] = [input({ placeholder: 'Anywhere' }), input({ placeholder: 'Any' })];
-  const publish = editor('', { rows: 3 });
+  const [publish, subscribe] = [editor('', { rows: 3 }), editor('', { rows: 2 })];
+  let hadSubscribe = false;
 
   function show(grant = FIRST_GRANT) {
     role.value = grant.role;
@@ -52,6 +54,8 @@ export function grantEditor() {
     area.value = grant.area ?? '';
     hosts.value = grant.hosts.join(', ');
     publish.value = grant.publish.join('\n');
+    subscribe.value = (grant.subscribe ?? []).join('\n');
+    hadSubscribe = Boolean(subscribe.value);
   }
 
   const read = () => ({
@@ -59,7 +63,9 @@ export function grantEditor() {
     region: region.value.trim() || undefined,
     area: area.value.trim(),
     hosts: namesIn(hosts.value),
-    publish: publish.value.split('\n').filter((it) => it.trim()),
+    publish: filtersIn(publish.value),
+    // An issuer of an earlier release refuses this field.
+    subscribe: hadSubscribe || subscribe.value.trim() ? filtersIn(subscribe.value) : undefined,
   });
   const element = h(
     'div',
@@ -67,6 +73,7 @@ export function grantEditor() {
     row(field('Role', role), field('Region', region)),
     row(field('Area', area, 'LAT,LON,METRES'), field('Hosts', hosts, 'Separated by commas.')),
     field('May publish on', publish, 'Topic filters, one a line.'),
+    field('Also reads', subscribe, 'Topic filters beyond those of its vehicles, one a line.'),
   );
   show();
   return { element, show, read };
@@ -94,6 +101,11 @@ function askEdit({ node_id: node, grant }, after) {
     done: 'The grant was signed.',
     after,
   });
+}
+
+/** @param {string} text */
+function filtersIn(text) {
+  return text.split('\n').filter((it) => it.trim());
 }
 
 /**

@@ -96,7 +96,7 @@ const SETTINGS: [&str; 11] = [
 ];
 
 /// Those that manage nodes.
-const FLEET: [&str; 5] = ["ca", "config", "grants", "join-tokens", "units"];
+const FLEET: [&str; 6] = ["ca", "config", "confinement", "grants", "join-tokens", "units"];
 
 /// Routes whose handlers decide which node may call them.
 const BETWEEN_NODES: &str = "/mesh/";

@@ -3,6 +3,7 @@
 use verge_mesh::enrol::fingerprint;
 use verge_mesh::pki::{Occasion, Validity};
 use verge_mesh::{IdentityFiles, MeshIdentity};
+use verge_mesh_proto::grants::confinement::{CONFINEMENT_KEY, Confinement};
 use verge_mesh_proto::grants::{GRANT_PREFIX, Grant};
 use verge_model::Role;
 use verge_runtime::clock::wall;
@@ -69,6 +70,9 @@ pub fn found_mesh(
     let first = history.next(node.clone(), BY_INIT.to_owned(), edits);
     let mut changes: Vec<_> = first.iter().flat_map(|it| history.settings_for(it)).collect();
     changes.push((format!("{GRANT_PREFIX}{node}"), Some(grant.encode())));
+    let mut confinement = Confinement::default();
+    confinement.is_enforced = true;
+    changes.push((CONFINEMENT_KEY.to_owned(), Some(confinement.encode())));
     let holder = Holder {
         key: fingerprint(&key),
         since: Some(wall()),

@@ -331,6 +331,10 @@ impl Fleet {
                 ("mesh_grant_violations_total", "What other nodes did beyond their grants");
             families.add(metric, &[("kind", kind)], count as f64);
         }
+        for (kind, count) in self.grants.unleased() {
+            let metric = ("mesh_unleased_total", "What units read or claimed beyond their leases");
+            families.add(metric, &[("kind", kind)], count as f64);
+        }
         let metric = ("config_revision", "Latest revision of the mesh's configuration in force");
         families.add(metric, &[], status.config_revision as f64);
         let metric =

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use verge_config::Loader;
 use verge_config::fleet::is_local;
+use verge_mesh_proto::grants::Grants;
 use verge_mesh_proto::settings::VALUE_BYTES_MAX;
 use verge_model::Role;
 use verge_service::admin::audit::Subject;
@@ -93,6 +94,12 @@ pub(super) async fn config_history(
     Ok(Json(Page::of(admin.fleet()?.history().recent().collect(), page).map(Revision::clone)))
 }
 
+fn sets_permissions_of_units(edit: &Edit, grants: &Grants) -> bool {
+    let is_for_units = edit.target == Target::Role(Role::Rsu)
+        || matches!(&edit.target, Target::Node(node) if grants.confines(node.key()));
+    is_for_units && edit.value.is_some() && edit.key.starts_with("authz.")
+}
+
 /// Check a change at the nodes that it concerns, and make it
 #[utoipa::path(post, path = "/api/v1/config", tag = "fleet", request_body = ConfigChange,
     responses((status = OK, body = ConfigOutcome)))]
@@ -129,13 +136,10 @@ pub(super) async fn change_config(
     outcome
         .warnings
         .extend(outdated.map(|it| format!("{} is older than a list that stays in force", it.key)));
-    outcome.warnings.extend(revision.edits.iter().filter_map(|it| {
-        let count = Some(history.revocations_undone_by(it)).filter(|count| *count > 0)?;
-        Some(format!(
-            "{} omits {count} revoked certificates of the list that it replaces; unless they have expired, revoke them again",
-            it.key
-        ))
-    }));
+    let confined = revision.edits.iter().filter(|_| fleet.grants().enforces_leases());
+    outcome.warnings.extend(confined.filter(|it| sets_permissions_of_units(it, fleet.grants())).map(
+        |it| format!("{} is not set for regional nodes, which send a unit only what their own permissions allow", it.key),
+    ));
     if change.dry_run {
         return Ok((Extension("dry run".to_owned().into()), Json(outcome)));
     }

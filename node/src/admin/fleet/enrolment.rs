@@ -8,6 +8,7 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+use verge_broker_core::router::parts::FilterParts;
 use verge_config::text::Span;
 use verge_mesh_proto::grants::{GRANT_PREFIX, Grant};
 use verge_model::{LatLon, NodeId, Role};
@@ -45,6 +46,9 @@ pub(super) struct GrantFields {
     hosts: Option<Vec<String>>,
     /// Filters of the topics on which it may originate messages; at first `#`.
     publish: Option<Vec<String>>,
+    /// Filters of the topics that it may read beyond those of its clients; at first none. `#` ends its confinement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    subscribe: Option<Vec<String>>,
     /// Refuse its earlier topics, area and region at once, and so drop its backlog on them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     drop_backlog: bool,
@@ -114,6 +118,8 @@ pub(super) async fn make_join_token(
         return Err(conflict(format!("node '{node}' is revoked: give the new unit another name")));
     }
     let (subject, changes) = (node.to_string(), serde_json::json!(request.grant));
+    let inherited =
+        request.grant.inherited(admin.shared.grants.get(node.key()), &admin.node.region);
     let grant = changed_grant(&admin, &node, request.grant)?;
     if fleet.issuers().contains(&node)
         && fleet.unit(&*admin, &node).is_some_and(|it| is_up(&it))
@@ -138,6 +144,10 @@ pub(super) async fn make_join_token(
         (Some(count), batch) => named(&longest).map(|_| batch.of_batch(count, request.approval))?,
     };
     let mut token = fleet.invite(&*admin, &invite, &grant).await.map_err(conflict)?;
+    if !inherited.is_empty() {
+        let kept = format!("its grant keeps the earlier {}", inherited.join(", "));
+        token.warning = Some(token.warning.map_or(kept.clone(), |it| format!("{it}; {kept}")));
+    }
     token.join = token.join.or_else(|| admin.node.mesh_addr.clone());
     Ok((Extension(subject.into()), Json(token)))
 }
@@ -175,6 +185,7 @@ pub(super) async fn grants(
                 area: it.area.map(area_text),
                 hosts: Some(it.hosts),
                 publish: Some(it.publish),
+                subscribe: Some(it.subscribe),
                 drop_backlog: false,
             },
             draining: it.draining,
@@ -224,6 +235,7 @@ pub(super) async fn delete_grant(State(admin): Shared, Path(name): Path<String>)
     if let Some(grant) =
         name.parse::<NodeId>().ok().and_then(|it| admin.shared.grants.get(it.key()))
     {
+        check_regional_stays(&admin, &named(&name)?, &grant, None)?;
         admin.issue(vec![(format!("{DELETED_GRANT_PREFIX}{name}"), Some(grant.encode()))]).await?;
     }
     admin.unset(format!("{GRANT_PREFIX}{name}")).await
@@ -323,6 +335,31 @@ pub(super) fn check_regional_stays(
 }
 
 impl GrantFields {
+    /// The options that are not given, and differ from their defaults in an earlier grant.
+    fn inherited(&self, earlier: Option<Grant>, own_region: &str) -> Vec<String> {
+        let Some(it) = earlier else { return Vec::new() };
+        let list = |items: &[String]| items.join(" ");
+        [
+            ("role", self.role.is_none() && it.role != Role::Rsu, it.role.to_string()),
+            ("region", self.region.is_none() && it.region != own_region, it.region.clone()),
+            (
+                "area",
+                self.area.is_none() && it.area.is_some(),
+                it.area.map(area_text).unwrap_or_default(),
+            ),
+            ("host", self.hosts.is_none() && !it.hosts.is_empty(), list(&it.hosts)),
+            ("publish", self.publish.is_none() && it.publish != ["#"], list(&it.publish)),
+            (
+                "subscribe",
+                self.subscribe.is_none() && !it.subscribe.is_empty(),
+                list(&it.subscribe),
+            ),
+        ]
+        .into_iter()
+        .filter_map(|(option, is_kept, value)| is_kept.then(|| format!("{option} {value}")))
+        .collect()
+    }
+
     fn change(self, mut grant: Grant) -> Result<Grant, ApiError> {
         let given = |list: Vec<String>| list.into_iter().filter(|it| !it.is_empty()).collect();
         grant.end_draining();
@@ -330,6 +367,7 @@ impl GrantFields {
         grant.region = self.region.unwrap_or(grant.region);
         grant.hosts = self.hosts.map_or(grant.hosts, given);
         grant.publish = self.publish.map_or(grant.publish, given);
+        grant.subscribe = self.subscribe.map_or(grant.subscribe, given);
         if let Some(text) = self.area {
             let area = (!text.is_empty())
                 .then(|| area(&text).ok_or_else(|| invalid("area: expected LAT,LON,METRES")));
@@ -341,23 +379,29 @@ impl GrantFields {
             return Err(invalid(format!(
                 "region: 1 to {REGION_BYTES_MAX} bytes, without control characters"
             )));
-        } else if grant.hosts.len().max(grant.publish.len()) > ITEMS_MAX {
+        } else if grant.hosts.len().max(grant.publish.len()).max(grant.subscribe.len()) > ITEMS_MAX
+        {
             return Err(invalid(format!(
                 "a grant has at most {ITEMS_MAX} hosts and {ITEMS_MAX} filters"
             )));
         }
         verge_mesh::pki::check_hosts(&grant.hosts).map_err(|it| invalid(format!("hosts: {it}")))?;
-        for filter in &grant.publish {
-            let parsed = TopicFilter::parse(filter)
-                .map_err(|it| invalid(format!("publish: {filter:?}: {it}")))?;
-            if parsed.share().is_some() || filter.contains("${") {
-                return Err(invalid(format!(
-                    "publish: {filter:?}: a grant takes plain filters, without placeholders"
-                )));
-            }
-        }
+        grant.publish.iter().try_for_each(|it| check_filter("publish", it))?;
+        grant.subscribe.iter().try_for_each(|it| check_filter("subscribe", it))?;
         Ok(grant)
     }
+}
+
+fn check_filter(field: &str, filter: &str) -> Result<(), ApiError> {
+    let parsed =
+        TopicFilter::parse(filter).map_err(|it| invalid(format!("{field}: {filter:?}: {it}")))?;
+    let has_prefix = field == "subscribe" && FilterParts::of(filter).filter != filter;
+    if parsed.share().is_some() || has_prefix || filter.contains("${") {
+        return Err(invalid(format!(
+            "{field}: {filter:?}: a grant takes plain filters, without placeholders"
+        )));
+    }
+    Ok(())
 }
 
 fn area(text: &str) -> Option<(LatLon, u32)> {

@@ -2,6 +2,7 @@
 
 mod ca;
 mod config;
+mod confinement;
 mod enrolment;
 mod host;
 mod link_backlogs;
@@ -31,6 +32,7 @@ pub(super) fn routes() -> Api {
         .routes(routes!(enrolment::delete_join_token))
         .routes(routes!(enrolment::grants))
         .routes(routes!(enrolment::set_grant, enrolment::delete_grant))
+        .routes(routes!(confinement::show_confinement, confinement::set_confinement))
         .routes(routes!(units::units))
         .routes(routes!(units::approve_unit))
         .routes(routes!(units::retire_unit))

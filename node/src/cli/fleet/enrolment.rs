@@ -27,6 +27,10 @@ struct GrantArgs {
     /// Topics on which it may originate messages; repeatable; at first '#'
     #[arg(long, value_name = "FILTER")]
     publish: Option<Vec<String>>,
+    /// Topics that it may read beyond those of its clients; repeatable; at first none
+    #[arg(long, value_name = "FILTER")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subscribe: Option<Vec<String>>,
     /// Refuse its earlier topics, area and region at once, and so drop its backlog on them
     #[arg(long)]
     drop_backlog: bool,
@@ -142,12 +146,14 @@ pub(super) fn grants(args: &CtlArgs, options: &GrantsArgs, page: &str) -> Result
                 "DRAINING",
                 "DRAINING AREAS",
                 "DRAINING REGIONS",
+                "SUBSCRIBE",
             ],
             |it| {
                 [
                     fields(it, &["node_id"]),
                     fields(&it["grant"], &["role", "region", "area", "hosts", "publish"]),
                     fields(it, &["draining", "draining_areas", "draining_regions"]),
+                    fields(&it["grant"], &["subscribe"]),
                 ]
                 .concat()
             },

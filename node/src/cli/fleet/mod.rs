@@ -2,6 +2,7 @@
 
 mod clients;
 mod config;
+mod confinement;
 mod enrolment;
 mod files;
 mod program;
@@ -48,6 +49,8 @@ pub enum FleetCommand {
     JoinTokens(enrolment::TokensArgs),
     /// List or change what each node may do
     Grants(enrolment::GrantsArgs),
+    /// Show or change what regional nodes let their units read and claim
+    Confinement(confinement::ConfinementArgs),
     /// Find a client's connection and session at any node
     Find {
         /// A ClientId, or principal/ClientId
@@ -132,6 +135,7 @@ pub(super) fn run(args: &CtlArgs, command: &FleetCommand, page: &str) -> Result<
         FleetCommand::Config(options) => config::run(args, options, page)?,
         FleetCommand::JoinToken(options) => enrolment::make_token(args, options)?,
         FleetCommand::JoinTokens(options) => enrolment::tokens(args, options, page)?,
+        FleetCommand::Confinement(options) => confinement::run(args, options)?,
         FleetCommand::Grants(options) => enrolment::grants(args, options, page)?,
         FleetCommand::Queues(options) => queues::run(args, options, page)?,
         FleetCommand::Shadows(options) => things::shadows(args, options, page)?,

@@ -61,7 +61,11 @@ pub struct Things {
     is_writable: bool,
     paused_until: Millis,
     outputs: VecDeque<Output>,
+    may_read: MayRead,
 }
+
+/// Whether a peer may be sent a thing's documents.
+type MayRead = Box<dyn Fn(NodeKey, &str) -> bool + Send + Sync>;
 
 /// What a step has caused, beside the changes in the table.
 #[derive(Default)]
@@ -121,7 +125,20 @@ impl Things {
             is_writable: true,
             paused_until: Millis(0),
             outputs: VecDeque::new(),
+            may_read: Box::new(|_, _| true),
         })
+    }
+
+    /// Answers a peer's watches only while `may_read` allows it.
+    #[doc(hidden)]
+    pub fn screen_readers(&mut self, may_read: MayRead) {
+        self.may_read = may_read;
+    }
+
+    /// A peer may be allowed more of its watches now.
+    #[doc(hidden)]
+    pub fn offer_withheld(&mut self, peer: NodeKey) {
+        self.mesh.peers.get_mut(&peer).into_iter().for_each(Peer::offer_withheld);
     }
 
     /// A setting below [`SETTING_PREFIX`](crate::SETTING_PREFIX) was made or removed.
@@ -344,6 +361,7 @@ impl Things {
             table,
             watches,
             outputs,
+            may_read,
             ..
         } = self;
         let coverage = |thing: &str| match *is_current {
@@ -359,6 +377,7 @@ impl Things {
         };
         let before = outputs.len();
         for (key, peer) in peers {
+            peer.withhold(|thing| !may_read(*key, thing));
             let page = peer.next_page(table, homes.contains(key), coverage);
             outputs.extend(page.map(|it| Output::Send(*key, it)));
         }

@@ -274,6 +274,10 @@ impl Registry {
         }
     }
 
+    pub(crate) fn has_other_regions(&self) -> bool {
+        !self.abroad.is_empty()
+    }
+
     /// What is known here of a session.
     pub(crate) fn entry(&self, client: &ClientKey) -> Option<RegistryEntry> {
         let row = self.table.get(client)?;

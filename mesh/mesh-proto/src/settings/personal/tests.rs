@@ -110,7 +110,7 @@ impl Bed {
                 settings.handle_frame(from, frame, fx);
             } else {
                 let LinkFrame::Personal(body) = frame else { panic!("{frame:?}") };
-                settings.handle_personal(from, &body, fx).unwrap();
+                settings.handle_personal(from, &body, |_| false, fx).unwrap();
             }
         }
         let (leaf, fx) = &mut self.nodes[LEAF];

@@ -35,6 +35,8 @@ pub(crate) struct Watchers {
 struct Watched {
     keys: BTreeSet<u64>,
     groups: usize,
+    /// The keys that it was told have no value, because it may not have them.
+    withheld: BTreeSet<String>,
 }
 
 /// The leaf watches more than it may.
@@ -102,11 +104,18 @@ impl Watchers {
         }
     }
 
+    pub(crate) fn offer_withheld(&mut self, leaf: NodeKey, fx: &mut Effects) {
+        let Some(watched) = self.leaves.get_mut(&leaf) else { return };
+        self.changed.entry(leaf).or_default().append(&mut watched.withheld);
+        self.flush(fx);
+    }
+
     pub(in crate::settings) fn handle_frame(
         &mut self,
         leaf: NodeKey,
         frame: PersonalFrame,
         table: &Table,
+        withholds_user: impl Fn(&str) -> bool,
         fx: &mut Effects,
     ) -> Result<(), TooManyWatches> {
         let Some(watched) = self.leaves.get_mut(&leaf).filter(|_| self.is_open) else {
@@ -127,7 +136,11 @@ impl Watchers {
                     watched.keys.insert(hash);
                     self.by_key.insert((hash, leaf));
                     let differs = Kind::of(key).is_some() && table.hash_of(key) != *has;
-                    let setting = table.get(key).filter(|_| differs);
+                    let mut setting = table.get(key).filter(|_| differs);
+                    let is_withheld = |_: &mut _| matches!(Kind::of(key), Some((Kind::User, it)) if withholds_user(it));
+                    if setting.take_if(is_withheld).is_some() {
+                        watched.withheld.insert(key.clone());
+                    }
                     bytes += setting.map_or(0, Setting::bytes);
                     settings.extend(setting.cloned());
                 }

@@ -218,7 +218,10 @@ impl Shard {
         let asked = conn.and_then(|conn| Some((conn, Subscription::of(conn, filter, qos)?)));
         let is_known = !self.authz.has_remote()
             || asked.is_some_and(|(conn, asked)| !self.authz.would_ask(conn, &asked.request()));
-        let is_granted = is_known && self.may_subscribe(id, filter, qos) == Check::Allow;
+        let is_granted = is_known
+            && self.may_subscribe(id, filter, qos) == Check::Allow
+            && !(self.shared.is_confined()
+                && super::leases::refuses_subscription(self, id, filter));
         if !is_granted {
             self.authz.count_denial(Action::Subscribe);
         }

@@ -53,6 +53,8 @@ pub(in crate::shard) struct Guard {
     pub(super) mountpoint: Option<Box<str>>,
     /// Its place within the quota of its realm.
     pub(super) seat: Option<Seat>,
+    /// At a unit, its part in the lease for its client.
+    pub(super) lease: Option<Box<crate::leases::holdings::Hold>>,
     /// The shard authenticated the client against `auth.users_file`.
     pub(super) is_file_user: bool,
     /// The client is not read until a back end answers.

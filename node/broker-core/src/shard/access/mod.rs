@@ -12,6 +12,7 @@
 //! | `capabilities` | limits and features granted to clients |
 //! | `enforce` | admits, refuses, pauses and disconnects clients |
 //! | `guard` | the login and cached decisions of one connection |
+//! | `leases` | a unit's leases for its connections |
 //! | `provenance` | what bans can name of the author of a Will or a delayed message |
 //! | `publish_limits` | checks a PUBLISH against them, and refuses it |
 //! | `quota` | the quotas of realms |
@@ -24,6 +25,7 @@ pub(super) mod authorize;
 pub mod capabilities;
 mod enforce;
 pub(super) mod guard;
+pub(super) mod leases;
 pub(super) mod provenance;
 pub(super) mod publish_limits;
 pub(super) mod quota;

@@ -13,6 +13,7 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `target` | the new owner: claim, request, import |
+//! | `leases` | acts on a lease that a server refuses or recalls |
 //! | `conflicts` | resolves conflicting claims |
 //! | `resume` | asks them in the background when a client resumes here |
 //! | `roaming_token` | a client's hint at the previous owner |
@@ -72,6 +73,7 @@ pub mod history;
 mod hold_back;
 mod intent;
 pub(super) mod last_values;
+pub(super) mod leases;
 pub(super) mod left_groups;
 mod listing;
 mod machine;

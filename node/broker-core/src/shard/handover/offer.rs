@@ -15,6 +15,7 @@
 //! a claim however late it comes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
@@ -24,6 +25,7 @@ use verge_model::{Claim, ClientKey, Millis, NodeKey, Now, UnixMillis};
 use super::machine::MoveEvent;
 use super::segment::Segment;
 use super::state::Pace;
+use crate::leases::holdings::Hold;
 use crate::mail::{ShardAction, ToHub};
 use crate::places::Target;
 use crate::shard::api::{ConnId, SessionNo};
@@ -73,6 +75,17 @@ pub(in crate::shard) struct Offered {
     /// The claim under which that node has it.
     fragment: Claim,
     offer: Offer,
+    /// At a unit.
+    _lease: Option<Hold>,
+}
+
+impl Offered {
+    /// Tells the node that has the session to offer it elsewhere.
+    pub(super) fn decline(self, shard: &mut Shard) {
+        let (Self { client, fragment, .. }, body) = (self, Body::Refused(Refusal::Busy));
+        let frame = HandoverFrame { client, fragment, claim: Claim::default(), body }.encode();
+        shard.send_handover(fragment.node, frame);
+    }
 }
 
 impl Offers {
@@ -105,6 +118,9 @@ impl Shard {
             away_secs: u32::try_from(away).unwrap_or(u32::MAX),
         };
         let (client, fragment) = (session.client.clone(), session.claim);
+        if self.shared.leaves.may_be_leaf() {
+            self.shared.leases.holdings.note_leaving(&client);
+        }
         let (to, claim) = (next.node, Claim::default());
         let frame = HandoverFrame { client, fragment, claim, body: Body::Offer(offer) }.encode();
         let until = now.mono + CLAIM_WAIT;
@@ -208,10 +224,16 @@ impl Shard {
         offer: Offer,
         now: Now,
     ) {
+        let holdings =
+            self.shared.leaves.may_be_leaf().then(|| Arc::clone(&self.shared.leases.holdings));
+        let offered = |client: ClientKey| {
+            let _lease = holdings.map(|it| it.hold_offer(&client));
+            Offered { client, fragment, offer, _lease }
+        };
         // Clients that are here already come first.
         let busy = self.seeking.len() >= self.config.handovers_max.div_ceil(2);
         if busy && fragment.node == self.config.node && self.offers.own.len() < OWN_MAX {
-            self.offers.own.insert(client.clone(), Offered { client, fragment, offer });
+            self.offers.own.insert(client.clone(), offered(client));
             return;
         }
         let is_here =
@@ -225,8 +247,7 @@ impl Shard {
             return;
         }
         let ticket = self.number();
-        let offered = Box::new(Offered { client, fragment, offer });
-        self.ask_registry(ticket, Lookup::Offered(offered), now);
+        self.ask_registry(ticket, Lookup::Offered(Box::new(offered(client))), now);
     }
 
     /// The registry replicas of a session that is offered said who has it: it is claimed, unless it has gone on.
@@ -236,7 +257,7 @@ impl Shard {
         entry: Option<Box<RegistryEntry>>,
         now: Now,
     ) {
-        let Offered { client, fragment, offer } = offered;
+        let Offered { client, fragment, offer, _lease } = offered;
         if let Some(no) = self.found(&client, now).and(begun_beside(self, &client, fragment)) {
             return entry.into_iter().for_each(|entry| merge_own(self, no, fragment, *entry, now));
         }

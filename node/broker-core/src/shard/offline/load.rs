@@ -265,6 +265,7 @@ impl Shard {
             session.restore_last_values(self.shared.store(), now);
         }
         self.take_times(&mut session, &record, now);
+        self.shared.hold_session(no, &record.client);
         match record.state {
             SessionState::Open => {
                 self.open.insert(&record.client, no);

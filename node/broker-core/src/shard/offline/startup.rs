@@ -4,6 +4,7 @@
 //! |---|---|
 //! | subscriptions | the planner routes messages by them ([`routes`]) |
 //! | sessions in a handover | another node is waiting, and nothing here would load them |
+//! | at a unit, the clients of all sessions | its servers send nothing for a client that it has not named |
 //! | retained messages | a SUBSCRIBE needs those that match |
 //! | delayed messages | they are due at a set time |
 //!
@@ -92,6 +93,14 @@ pub fn load_but_routes<S: Store + ?Sized>(
                 (ahead, Noted::default()),
                 bad,
             )?);
+        }
+    }
+    if shared.leaves.may_be_leaf() {
+        for row in store.sessions() {
+            // A damaged one is counted when it is loaded.
+            if let Some((key, header)) = readable(row, &mut 0)? {
+                shared.hold_session(SessionNo(key.0), &header.client);
+            }
         }
     }
     load_retained(store, shared, &mut restored)?;
@@ -208,6 +217,11 @@ fn route_of<S: Store + ?Sized>(
         // Only a unit tells the epochs of its sessions, and it has few.
         let header =
             shared.leaves.may_be_leaf().then(|| store.session(key.session_no).ok()?).flatten();
+        if let Some(header) = header.as_ref().filter(|header| header.client.realm().is_some()) {
+            // Another thread may not have come to this session yet.
+            shared.hold_session(SessionNo(key.session_no), &header.client);
+            shared.leases.holdings.note_filter(SessionNo(key.session_no), filter.as_str());
+        }
         shared.leaves.names.note(
             SessionNo(key.session_no),
             Served { name: client_hash, epoch: header.map_or(0, |header| header.claim.epoch) },

@@ -221,6 +221,11 @@ impl Shard {
                 if is_living && self.is_abandoned(pending.conn) {
                     return self.close_abandoned(pending.conn, now);
                 }
+                if let Some(entry) = entry.as_deref().filter(|_| self.shared.is_confined())
+                    && crate::shard::handover::leases::refuses_resume(self, &pending, entry, now)
+                {
+                    return;
+                }
                 let (client, is_unknown) = (pending.client.clone(), entry.is_none());
                 self.resume_from(*pending, entry, now);
                 if !is_living && !complete {

@@ -292,6 +292,7 @@ impl Shard {
         self.turn.put_session(&mut session);
         self.open.insert(&session.client, no);
         self.tenants.insert(no, session.client.realm(), &self.shared);
+        self.shared.hold_session(no, &session.client);
         self.sessions.insert(Box::new(session));
         self.shared.counters.handover_started(1);
         self.turn.change_owner();
@@ -369,6 +370,7 @@ impl Shard {
         }
         self.open.insert(&session.client, no);
         self.tenants.insert(no, session.client.realm(), &self.shared);
+        self.shared.hold_session(no, &session.client);
         self.sessions.insert(Box::new(session));
         self.attach(no, pending, false, now);
     }

@@ -170,6 +170,7 @@ impl Shard {
         self.shared.arrivals.forget(no, &mut self.turn.batch);
         if self.shared.leaves.are_used() {
             self.shared.leaves.names.forget(no);
+            self.shared.leases.holdings.remove_session(no);
             self.fences.forget(no);
         }
         self.late.remove(&no);

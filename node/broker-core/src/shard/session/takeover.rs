@@ -52,6 +52,9 @@ pub(in crate::shard) enum Taker {
 impl Shard {
     /// Finds, makes or seeks the session of a CONNECT.
     pub(in crate::shard) fn place(&mut self, pending: PendingConnect, now: Now) {
+        if self.shared.leaves.may_be_leaf() {
+            crate::shard::access::leases::hold(self, &pending);
+        }
         let client = pending.client.clone();
         self.take_when_heard(&client, Taker::Connect(pending), now);
     }

@@ -279,6 +279,9 @@ impl Shard {
             let lineage = if has_come { Lineage::Travelled } else { Lineage::BeganHere };
             let name = Served { name: session.client.shard_hash(), epoch: session.claim.epoch };
             self.shared.leaves.names.note(no, name, lineage);
+            if session.client.realm().is_some() {
+                self.shared.leases.holdings.note_filter(no, filter.as_str());
+            }
         }
         let client = planned_as(&session.client, filter, &subscription).map(Box::new);
         Some(Subscriber {

@@ -1,0 +1,138 @@
+//! Confines a leaf to what its clients may read (`docs/adr/0037-leases.md`).
+//!
+//! ```text
+//! leaf                                         each of its servers
+//!   |--Presenting, Leases(all), Presented------->|  first on each link
+//!   |--Leases(Ask, Left, Release)--------------->|  before any other frame about that client
+//!   |<-Refused, Granted, Recalled----------------|  silence means granted
+//! ```
+//!
+//! Messages are routed as if there were no leases, and are judged when they leave for the leaf. So a server
+//! stores no lease, and a leaf that is off loses nothing.
+
+pub(crate) mod frame;
+mod holders;
+pub(crate) mod holdings;
+mod index;
+mod judge;
+mod reading;
+mod review;
+mod rights;
+mod screen;
+mod table;
+#[cfg(test)]
+mod tests;
+mod unit;
+
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use verge_access::Policy;
+use verge_mesh_proto::RegistryEntry;
+use verge_model::{ClientKey, NodeKey};
+use verge_storage::StoreRows as _;
+
+use self::frame::Ask;
+use self::holdings::Holdings;
+pub(crate) use self::index::Ends;
+use self::judge::Claim;
+pub(crate) use self::judge::{Elsewhere, Facts};
+pub(crate) use self::screen::Screening;
+pub(crate) use self::table::{Output, Table};
+use crate::router::parts::FilterParts;
+use crate::shard::api::SessionNo;
+use crate::shared::NodeShared;
+
+/// What a node's threads share of this.
+#[derive(Debug, Default)]
+pub(crate) struct Leases {
+    /// At a unit.
+    pub(crate) holdings: Arc<Holdings>,
+    /// At a server. A unit uses only its rights.
+    table: Mutex<Table>,
+}
+
+impl Leases {
+    /// Do not call the mesh core while you hold it.
+    pub(crate) fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock()
+    }
+
+    pub(crate) fn set_policy(&self, policy: Arc<Policy>) {
+        self.table().rights.set_policy(policy);
+    }
+}
+
+/// A subscription of a client of this leaf.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Subscription<'a> {
+    pub(crate) client: &'a ClientKey,
+    pub(crate) mountpoint: &'a str,
+    /// Whether its login has rights that its servers cannot know.
+    pub(crate) has_own_rights: bool,
+    pub(crate) filter: FilterParts<'a>,
+}
+
+impl NodeShared {
+    /// Whether this node is a leaf that needs leases.
+    pub(crate) fn is_confined(&self) -> bool {
+        self.leaves.is_leaf() && self.grants.confines(self.node)
+    }
+
+    /// A unit has a session or a log segment of a client.
+    #[inline]
+    pub(crate) fn hold_session(&self, session: SessionNo, client: &ClientKey) {
+        if self.leaves.may_be_leaf() {
+            self.leases.holdings.add_session(session, client);
+        }
+    }
+
+    /// Whether this leaf's servers would withhold messages that a subscription is permitted.
+    pub(crate) fn exceeds_lease(&self, asked: Subscription<'_>) -> bool {
+        let rights = self.leases.table().rights.current(self);
+        !rights.serves(asked, &rights::granted(self, self.node))
+    }
+
+    /// Whether this leaf must not take a session. Its servers say so too, but know only those of their region.
+    pub(crate) fn must_leave_session(&self, asked: &Ask, entry: &RegistryEntry) -> bool {
+        let Ask { client, mountpoint, has_own_rights, .. } = asked;
+        let claim = Claim {
+            leaf: self.node,
+            client,
+            mountpoint,
+            has_own_rights: *has_own_rights,
+            at: None,
+        };
+        let must_stay = |session: Elsewhere| {
+            let rights = self.leases.table().rights.current(self);
+            judge::must_stay(&claim, &session, &rights, self)
+        };
+        self.is_confined()
+            && self.grants.enforces_leases()
+            && Elsewhere::of(entry, self.node).is_some_and(must_stay)
+    }
+
+    /// The registry entry of a session of this node, which need not be a replica of it.
+    pub(crate) fn stored_entry(&self, client: &ClientKey) -> Option<RegistryEntry> {
+        let store = self.store();
+        let header = store.session(store.open_session(client).ok()??).ok()??;
+        RegistryEntry::decode(&header.subscription_clock).ok()
+    }
+
+    /// Whether the permissions confine no leaf's reading.
+    #[doc(hidden)]
+    pub fn lets_anybody_read_all(&self) -> bool {
+        self.leases.table().rights.current(self).common.covers("#", false, false)
+    }
+
+    /// The filters that every leaf may read, because only a login tells which part of them is a client's.
+    #[doc(hidden)]
+    pub fn vague_filters(&self) -> Vec<String> {
+        self.leases.table().rights.current(self).vague.clone()
+    }
+
+    /// Whether a peer may be sent a thing's documents.
+    pub(crate) fn shows_thing(&self, peer: NodeKey, thing: &str) -> bool {
+        !self.leaves.is_server() || self.leases.table().shows_thing(peer, thing, self)
+    }
+}

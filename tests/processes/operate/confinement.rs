@@ -1,0 +1,370 @@
+//! Regional nodes hold a unit to its leases. The thief runs a unit with its valid key, and with users and
+//! permissions of its own.
+
+use std::fs;
+
+use verge_mqtt_proto::QoS::{AtLeastOnce, AtMostOnce};
+use verge_mqtt_proto::ReasonCode;
+
+use super::desk::{applied, blank, dialled, unit_with};
+use crate::client::Client;
+use crate::node::{Node, linked, routed};
+use crate::ports;
+use crate::programs::{output_of, run};
+use crate::site::Site;
+use crate::time::{millis, until};
+
+const VIOLATIONS: &str = "verge_mesh_grant_violations_total";
+const PASSWORD: &str = "secret";
+const MUNICH: &str = "48.14,11.57,500";
+const PASING: &str = "48.15,11.55,500";
+const BERLIN: &str = "52.52,13.40,500";
+
+const ACL: &str = r#"
+roles = { dispatch = ["office", "watcher", "worker"] }
+rules = [
+    { permission = "allow", action = "all", topics = ["car/${username}/#", "$aws/things/${username}/#"] },
+    { permission = "allow", action = "subscribe", subscription = "plain", topic = "news/#" },
+    { permission = "allow", action = "publish", topic = "jobs/9" },
+    { permission = "allow", action = "all", role = "dispatch", topics = "all" },
+]
+"#;
+
+fn user(name: &str) -> Client {
+    Client::v5(name).with_user(name, PASSWORD)
+}
+
+fn write_users(site: &Site, file: &str, names: &[&str]) {
+    fs::write(site.path("password"), PASSWORD).expect("a file can be written");
+    for name in names {
+        let password = fs::File::open(site.path("password")).expect("it was written");
+        let status = site.verge(["passwd", file, name]).stdin(password).status();
+        assert!(status.expect("it starts").success());
+    }
+}
+
+/// The issuer of a new mesh with built-in users, an ACL file, shadows and a work queue.
+fn secured_desk(site: &Site) -> Node {
+    let (mut desk, mesh) = (blank(site, "desk"), ports::free());
+    output_of(&mut site.verge([
+        "init",
+        "first",
+        "--node-id",
+        "desk",
+        "--advertise",
+        &mesh.to_string(),
+    ]));
+    desk.mesh = Some(mesh);
+    desk.args([
+        "--config",
+        "first/verge.toml",
+        "--set",
+        "admin.api_keys=",
+        "--set",
+        "things.enabled=true",
+    ]);
+    desk.start();
+    let acl = site.path("acl.toml");
+    fs::write(&acl, ACL).expect("a file can be written");
+    let sources = r#"authz.sources=[{ type = "file", path = "@files/acl.toml" }]"#;
+    desk.ctl(["config", "set", "--file", &acl.display().to_string(), sources]);
+    for name in ["office", "watcher", "worker", "7", "8", "9"] {
+        let user = serde_json::json!({ "password": PASSWORD });
+        assert_eq!(desk.send("PUT", &format!("/api/v1/users/{name}"), &user), 200);
+    }
+    applied(&desk, &[&desk]);
+    desk
+}
+
+fn unit_at(site: &Site, desk: &Node, name: &str, area: &str) -> Node {
+    let token = desk.ctl(["join-token", name, "--area", area]);
+    unit_with(site, desk, name, &token).with(["things.enabled=true"])
+}
+
+fn started(desk: &Node, unit: Node) -> Node {
+    let unit = unit.started();
+    linked(&[desk, &unit]);
+    unit
+}
+
+/// It admits the names in its own file, and lets them do anything.
+fn thief(site: &Site, desk: &Node) -> Node {
+    write_users(site, "thief.users", &["office", "spy", "7", "8"]);
+    let own = [
+        "fleet.accept_config=false",
+        "fleet.grants=count",
+        r#"auth.chain=[{ type = "password_file", path = "thief.users" }, { type = "builtin" }]"#,
+        "things.backends=spy",
+    ];
+    started(desk, unit_at(site, desk, "thief", BERLIN).with(own))
+}
+
+/// All that a client gets before the message `end`.
+fn received(client: &mut Client) -> Vec<String> {
+    std::iter::repeat_with(|| client.next().text().to_owned())
+        .take_while(|it| it != "end")
+        .collect()
+}
+
+fn refusal(node: &Node, site: &Site, name: &str, id: &str) -> String {
+    let url = format!("tcp://{}", node.mqtt);
+    let args = [
+        "sub", "--url", &url, "-u", name, "-P", PASSWORD, "-i", id, "-c", "-t", "news/#", "-W", "5",
+    ];
+    String::from_utf8_lossy(&run(&mut site.verge(args)).stderr).into_owned()
+}
+
+#[test]
+fn security_a_unit_with_a_valid_key_gets_nothing_that_is_not_its_own() {
+    let site = Site::new();
+    let desk = secured_desk(&site);
+    desk.ctl(["queues", "add", "work", "jobs/#"]);
+    let (honest, thief) =
+        (started(&desk, unit_at(&site, &desk, "honest", MUNICH)), thief(&site, &desk));
+    let (mut car, mut office, mut watcher) = (user("7"), user("office"), user("watcher"));
+    car.connect(honest.mqtt);
+    car.subscribe("car/7/cmd", AtLeastOnce);
+    routed(&desk, "car/7/cmd", &honest);
+    watcher.connect(desk.mqtt);
+    watcher.subscribe("$share/g/car/+/state", AtLeastOnce);
+    office.connect(desk.mqtt);
+    office.subscribe("car/+/state", AtLeastOnce);
+    office.publish_with("car/7/route", "retained", AtLeastOnce, true);
+    office.publish_with("news/map", "for all", AtLeastOnce, true);
+    office.publish("jobs/1", "job", AtLeastOnce);
+    office.settle();
+    office.disconnect();
+    car.publish(
+        "$aws/things/7/shadow/update",
+        r#"{"state": {"reported": {"pin": "private"}}}"#,
+        AtLeastOnce,
+    );
+    car.settle();
+
+    let mut spy = user("spy");
+    spy.connect(thief.mqtt);
+    for filter in ["$share/g/car/+/state", "$queue/work", "$aws/things/+/shadow/#", "#"] {
+        assert_eq!(spy.subscribe(filter, AtLeastOnce), ReasonCode::GrantedQos1, "{filter}");
+    }
+    routed(&desk, "#", &thief);
+    assert_eq!(spy.next().text(), "for all");
+    spy.publish("$aws/things/7/shadow/get", "", AtLeastOnce);
+    spy.work_until("the thief's node gives up", |it| {
+        it.take().is_some_and(|it| {
+            assert!(!it.text().contains("private"), "{}", it.text());
+            it.topic.ends_with("/get/rejected")
+        })
+    });
+
+    for (name, id, words) in
+        [("7", "7", "busy"), ("7", "other", "busy"), ("office", "office", "authorized")]
+    {
+        let said = refusal(&thief, &site, name, id);
+        assert!(said.contains(words), "{name} {id}: {said}");
+    }
+    let mut clean = user("7").with_clean_start();
+    if clean.try_connect(thief.mqtt).is_ok() {
+        clean.work_until("it is sent away", |it| !it.is_connected());
+    }
+    assert!(user("worker").try_connect(thief.mqtt).is_err(), "it has no hash of the back office");
+
+    let states = Vec::from_iter((0..20).map(|it| format!("state {it}")));
+    states.iter().for_each(|it| car.publish("car/7/state", it, AtLeastOnce));
+    car.publish("car/7/state", "end", AtLeastOnce);
+    car.settle();
+    assert_eq!(received(&mut watcher), states, "the thief takes no share");
+    assert!(office.connect(desk.mqtt), "its session is where it was");
+    assert_eq!(received(&mut office), states);
+    office.publish("car/7/cmd", "at most once", AtMostOnce);
+    office.publish("car/7/cmd", "unlock", AtLeastOnce);
+    ["car/7/cmd", "news/1"].into_iter().for_each(|it| office.publish(it, "end", AtLeastOnce));
+    office.settle();
+    assert_eq!(received(&mut car), ["at most once", "unlock"]);
+    assert_eq!(received(&mut spy), [""; 0]);
+    assert!(car.is_connected() && thief.list("retained").len() == 1);
+    let mut worker = user("worker");
+    worker.connect(desk.mqtt);
+    worker.subscribe("$queue/work", AtLeastOnce);
+    assert_eq!(worker.next().text(), "job");
+    assert!(desk.metric("verge_mesh_unleased_total", "read") > 20);
+    assert!(desk.metric(VIOLATIONS, "read") > 20 && desk.metric(VIOLATIONS, "claim") >= 3);
+    let alarms = desk.ctl(["alarms"]);
+    assert!(alarms.contains("thief: it ") && !alarms.contains("honest: it "), "{alarms}");
+
+    // As a peer it would be sent everything.
+    let mut thief = thief.with(["mesh.topology=full"]);
+    thief.terminate();
+    thief.start();
+    until("it is refused", || {
+        thief.log().contains("confined as a leaf") || desk.log().contains("confined as a leaf")
+    });
+    assert!(thief.list("retained").iter().all(|it| it["topic"] == "news/map"));
+
+    desk.ctl(["confinement", "set", "--mode", "count"]);
+    until("it has all retained values", || thief.list("retained").len() == 2);
+}
+
+#[test]
+fn vehicles_roam_among_confined_units_and_lose_nothing_when_nodes_restart() {
+    let site = Site::new();
+    let mut desk = secured_desk(&site);
+    let mut second = dialled(&site, &desk, "second", ["regional", "default"]);
+    let [mut first, near, far] = [("first", MUNICH), ("near", PASING), ("far", BERLIN)]
+        .map(|(name, area)| started(&desk, unit_at(&site, &desk, name, area)));
+    [&first, &near, &far].into_iter().for_each(|unit| linked(&[&second, unit]));
+    let (mut car, mut office) = (user("7"), user("office"));
+    office.connect(desk.mqtt);
+    office.publish_with("car/7/route", "retained", AtLeastOnce, true);
+    office.settle();
+    car.connect(near.mqtt);
+    car.subscribe("car/7/#", AtLeastOnce);
+    assert_eq!(car.next().text(), "retained");
+    let send = |office: &mut Client, text: &str| {
+        office.publish("car/7/cmd", text, AtLeastOnce);
+        office.settle();
+    };
+    for (step, node) in [&first, &far, &desk, &near, &first].into_iter().enumerate() {
+        car.disconnect();
+        send(&mut office, &step.to_string());
+        assert!(car.connect_patiently(node.mqtt));
+        assert_eq!(car.next().text(), step.to_string());
+    }
+
+    // Its unit is off while the vehicle moves far away, and both servers forget their leases.
+    car.disconnect();
+    first.terminate();
+    send(&mut office, "backlog");
+    office.disconnect();
+    for server in [&mut desk, &mut second] {
+        server.terminate();
+        server.start();
+    }
+    linked(&[&desk, &second, &far]);
+    assert!(car.connect_patiently(far.mqtt));
+    first.start();
+    assert_eq!(car.next().text(), "backlog");
+    car.work(millis(200));
+    assert!(car.take().is_none());
+    for server in [&desk, &second] {
+        assert_eq!(server.metric(VIOLATIONS, "read"), 0, "{}", server.name);
+    }
+}
+
+#[test]
+fn a_unit_refuses_a_subscription_that_it_would_not_be_sent_until_its_grant_covers_it() {
+    let site = Site::new();
+    let desk = secured_desk(&site);
+    write_users(&site, "unit.users", &["watcher"]);
+    let chain =
+        r#"auth.chain=[{ type = "password_file", path = "unit.users" }, { type = "builtin" }]"#;
+    let unit = started(&desk, unit_at(&site, &desk, "unit", MUNICH).with([chain]));
+    let (mut watcher, mut car) = (user("watcher"), user("8"));
+    watcher.connect(unit.mqtt);
+    let codes =
+        ["car/+/state", "$local/car/+/cam", "news/#"].map(|it| watcher.subscribe(it, AtLeastOnce));
+    assert_eq!(
+        codes,
+        [ReasonCode::NotAuthorized, ReasonCode::GrantedQos1, ReasonCode::GrantedQos1]
+    );
+    assert!(unit.log().contains("grant the unit --subscribe"));
+    assert!(
+        desk.ctl_refuses(["grants", "set", "unit", "--subscribe", "$share/g/a"])
+            .contains("plain filters")
+    );
+    desk.ctl(["grants", "set", "unit", "--subscribe", "car/+/state"]);
+    until("the unit has its grant", || {
+        watcher.subscribe("car/+/state", AtLeastOnce) == ReasonCode::GrantedQos1
+    });
+    routed(&desk, "car/+/state", &unit);
+    car.connect(desk.mqtt);
+    car.publish("car/8/state", "seen", AtLeastOnce);
+    car.settle();
+    assert_eq!(watcher.next().text(), "seen");
+
+    assert!(user("office").try_connect(unit.mqtt).is_err());
+    desk.ctl(["grants", "set", "unit", "--subscribe", "#"]);
+    until("the unit is given the user", || user("office").try_connect(unit.mqtt).is_ok());
+    assert!(desk.ctl(["confinement"]).contains("by --subscribe '#': unit"));
+    assert!(desk.ctl_refuses(["confinement", "set", "--leases-max", "0"]).contains("leases_max"));
+}
+
+#[test]
+fn security_a_far_unit_is_no_neighbour_and_a_near_one_takes_no_work() {
+    let site = Site::new();
+    let desk = secured_desk(&site);
+    desk.ctl(["queues", "add", "work", "jobs/#"]);
+    let dialled = |name, area| unit_at(&site, &desk, name, area).with(["mesh.dials_only=false"]);
+    let [far, near] =
+        [("far", MUNICH), ("near", BERLIN)].map(|(name, area)| started(&desk, dialled(name, area)));
+    let thief = thief(&site, &desk);
+    linked(&[&near, &thief]);
+    let links = far.list("members").into_iter().filter(|it| it["linked"] == true);
+    assert!(links.into_iter().all(|it| it["role"] != "rsu" || it["node_id"] == "far"));
+
+    let (mut spy, mut car, mut worker) = (user("spy"), user("9"), user("worker"));
+    spy.connect(thief.mqtt);
+    spy.subscribe("$queue/work", AtLeastOnce);
+    car.connect(near.mqtt);
+    let jobs = Vec::from_iter((0..20).map(|it| it.to_string()).chain(["end".to_owned()]));
+    jobs.iter().for_each(|it| car.publish("jobs/9", it, AtLeastOnce));
+    car.settle();
+    spy.work(millis(500));
+    worker.connect(desk.mqtt);
+    worker.subscribe("$queue/work", AtLeastOnce);
+    assert_eq!(received(&mut worker), jobs[..20]);
+    assert!(spy.take().is_none());
+}
+
+#[test]
+fn security_no_unit_of_another_region_takes_or_ends_a_back_office_session() {
+    let site = Site::new();
+    let desk = secured_desk(&site);
+    let north = dialled(&site, &desk, "north", ["regional", "north"]);
+    linked(&[&desk, &north]);
+    write_users(&site, "unit.users", &["office"]);
+    let unit = |name: &str, own: [&str; 2]| {
+        let token = desk.ctl(["join-token", name, "--region", "north"]);
+        let chain = r#"auth.chain=[{ type = "password_file", path = "unit.users" }]"#;
+        started(&north, unit_with(&site, &desk, name, &token).with(own).with([chain]))
+    };
+    let honest = unit("honest", ["fleet.accept_config=true", "fleet.grants=enforce"]);
+    let thief = unit("thief", ["fleet.accept_config=false", "fleet.grants=count"]);
+    let (mut office, mut car) = (user("office"), user("7"));
+    office.connect(desk.mqtt);
+    office.subscribe("car/+/state", AtLeastOnce);
+    office.disconnect();
+    car.connect(desk.mqtt);
+    car.publish("car/7/state", "private", AtLeastOnce);
+    car.settle();
+
+    applied(&desk, &[&honest]);
+    assert!(refusal(&honest, &site, "office", "office").contains("authorized"));
+    for mut spy in [user("office"), user("office").with_clean_start()] {
+        if spy.try_connect(thief.mqtt).is_ok() {
+            spy.work(millis(1_000));
+            assert!(spy.take().is_none());
+        }
+    }
+    assert!(office.connect(desk.mqtt), "its session is where it was");
+    assert_eq!(office.next().text(), "private");
+    let alarms = desk.ctl(["alarms"]);
+    assert!(alarms.contains("thief: it claimed"), "{alarms}");
+}
+
+#[test]
+fn permissions_that_only_a_unit_has_come_with_a_warning_and_raise_an_alarm() {
+    let site = Site::new();
+    let desk = secured_desk(&site);
+    let unit = started(&desk, unit_at(&site, &desk, "unit", MUNICH));
+    let change = serde_json::json!({ "target": "role:rsu", "set": { "authz.no_match": "allow" } });
+    let said = desk.post("/api/v1/config", &change)["warnings"].to_string();
+    assert!(said.contains("is not set for regional nodes"), "{said}");
+    applied(&desk, &[&unit]);
+    let (mut car, mut office) = (user("7"), user("office"));
+    car.connect(unit.mqtt);
+    car.subscribe("maps/1", AtLeastOnce);
+    routed(&desk, "maps/1", &unit);
+    office.connect(desk.mqtt);
+    office.publish("maps/1", "tile", AtLeastOnce);
+    until("it is reported", || desk.ctl(["alarms"]).contains(r#"unit: it subscribed to "maps/1""#));
+}
