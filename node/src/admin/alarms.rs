@@ -1,7 +1,7 @@
 //! When this node's alarms began and ended: `GET /api/v1/alarm-history`, and the source of their events.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 
 use axum::extract::{Query, State};
@@ -60,6 +60,8 @@ struct Episodes {
 pub(crate) struct AlarmLog {
     episodes: Mutex<Episodes>,
     file: Mutex<Option<PathBuf>>,
+    /// While this node is starting, the units that were not down. The others may only not have linked yet.
+    seen_up: Mutex<BTreeSet<String>>,
 }
 
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -149,12 +151,24 @@ impl Admin {
         });
         let is_issuer = fleet.issuers().iter().any(|it| it.as_str() == self.node.node_id);
         let units = if is_issuer { self.owned_units() } else { Vec::new() };
-        let down = units.into_iter().filter(|it| it.state == UnitState::Down).map(|it| Raised {
+        let (down, others): (Vec<_>, _) =
+            units.into_iter().partition(|it| it.state == UnitState::Down);
+        let (log, mut seen_up) = (self.alarm_log(), self.alarm_log().seen_up.lock());
+        match is_starting {
+            true => seen_up.extend(others.into_iter().map(|it| it.node_id.to_string())),
+            false => seen_up.clear(),
+        }
+        let down = down.into_iter().map(|it| Raised {
             node: it.node_id.to_string(),
             kind: "unreachable".to_owned(),
             message: "it is down".to_owned(),
         });
-        own.chain(down).collect()
+        let is_news = |it: &Raised| {
+            !is_starting
+                || seen_up.contains(&it.node)
+                || log.episodes.lock().active.contains_key(&it.identity())
+        };
+        own.chain(down.filter(is_news)).collect()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::desk::{applied, desk, shell, unit, unit_with};
+use super::desk::{applied, desk, dialled, shell, unit, unit_with};
 use crate::node::{Node, linked};
 use crate::site::Site;
 use crate::time::until;
@@ -65,6 +65,32 @@ fn units_follow_a_new_ca_although_the_issuer_renews_first_and_one_is_off() {
     let new = unit(&site, &desk, "rsu-3");
     [&on, &off, &new].into_iter().for_each(|unit| linked(&[&desk, unit]));
     applied(&desk, &[&on, &off, &new]);
+}
+
+#[test]
+fn an_enrolled_issuer_follows_the_changes_of_its_own_ca() {
+    let site = Site::new();
+    let desk = desk_with_intermediates(&site);
+    let mut second = dialled(&site, &desk, "second", ["regional", "default"]);
+    linked(&[&desk, &second]);
+    desk.ctl(["config", "set", "settings.issuers=desk,second", "admin.peers=desk,second"]);
+    until("both have restarted", || desk.ready_lines().len() == 2);
+    applied(&desk, &[&desk, &second]);
+    shell(&site, "cp -a ca other");
+    second.terminate();
+    let second = second.with(["fleet.ca_dir=other"]).started();
+    until("it has seen its CA", || site.path("second.data/fleet/issuer-ca.pem").exists());
+
+    shell(&site, "for it in ca other; do cat next/ca.pem >>$it/ca.pem; done");
+    has_authorities(&site, &second, 2);
+    shell(&site, "cp next/ca.key ca; cp next/ca.key other");
+    desk.ctl(["ca", "renew"]);
+    until("both have renewed", || desk.ctl(["ca"]).contains(" 0 left"));
+    desk.ctl(["reissue-settings"]);
+    shell(&site, "cp next/ca.pem ca; cp next/ca.pem other");
+    has_authorities(&site, &second, 1);
+    desk.ctl(["config", "set", "queue.messages_max=777"]);
+    applied(&desk, &[&second]);
 }
 
 #[test]

@@ -62,7 +62,10 @@ fn security_no_rollback_older_list_or_unusable_value_readmits_a_revoked_vehicle(
     let mut city = City::new();
     let (list, older) = (city.file("first/vehicle-ca/crl.pem"), city.file("older/crl.pem"));
     until("the vehicle is served", || city.serves("car-7"));
-    shell(&city.site, "mkdir older; cp first/vehicle-ca/crl.pem older");
+    shell(
+        &city.site,
+        "mkdir older; cp first/vehicle-ca/crl.pem older; cp -a first/vehicle-ca restored",
+    );
     let before = city.desk.get("/api/v1/config")["revision"].to_string();
 
     // The unit cannot apply the revision before the revocation.
@@ -72,6 +75,11 @@ fn security_no_rollback_older_list_or_unusable_value_readmits_a_revoked_vehicle(
     city.desk.ctl(["config", "set", "--file", &list]);
     city.unit.start();
     until("it is refused", || !city.serves("car-7") && city.serves("car-8"));
+
+    shell(&city.site, "sleep 1");
+    output_of(&mut city.site.verge(["pki", "revoke", "car-8.pem", "--ca", "restored"]));
+    let line = city.desk.ctl_refuses(["config", "set", "--file", &city.file("restored/crl.pem")]);
+    assert!(line.contains("would readmit 1 certificates"), "{line}");
 
     city.desk.ctl(["config", "rollback", &before]);
     city.desk.ctl(["config", "set", "--file", &older, "--force"]);

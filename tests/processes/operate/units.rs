@@ -103,6 +103,41 @@ fn security_units_that_enrolled_after_the_backup_come_back_and_their_batch_stays
 }
 
 #[test]
+fn security_a_restore_brings_back_no_token_while_its_units_are_off() {
+    let site = Site::new();
+    let mut desk = desk(&site, &[]);
+    let (batch, one) =
+        (desk.ctl(["join-token", "a", "--count", "1"]), desk.ctl(["join-token", "b"]));
+    let deleted = desk.ctl(["join-token", "c"]);
+    back_up(&site, &desk);
+    for (name, token) in [("first", &batch), ("b", &one)] {
+        unit_with(&site, &desk, name, token).started().terminate();
+    }
+    desk.ctl(["join-tokens", "delete", "c"]);
+    restore(&site, &mut desk);
+    for (token, words) in [(batch, "used already"), (one, "used already"), (deleted, "deleted")] {
+        let line = unit_with(&site, &desk, "other", &token).refuses_to_start();
+        assert!(line.contains(words), "{line}");
+    }
+    assert!(!desk.ctl(["join-tokens"]).contains("unused"));
+}
+
+#[test]
+fn security_a_token_names_what_it_inherits_and_a_batch_gives_no_issuers_name() {
+    let site = Site::new();
+    let desk = desk(&site, &[]);
+    desk.ctl(["join-token", "rsu-9", "--role", "regional", "--subscribe", "#"]);
+    let again = desk.ctl(["join-token", "rsu-9", "--json"]);
+    assert!(again.contains("keeps the earlier role regional, subscribe #"), "{again}");
+
+    desk.ctl(["config", "set", "settings.issuers=desk,a8-hub"]);
+    until("it has restarted", || desk.ready_lines().len() == 2);
+    let mut unit = unit_with(&site, &desk, "hub", &desk.ctl(["join-token", "a8", "--count", "1"]));
+    unit.args(["--node-id", "a8-hub"]);
+    assert!(unit.refuses_to_start().contains("is not in use"));
+}
+
+#[test]
 fn security_a_batch_token_enrols_its_count_after_approval_and_no_copy_of_a_disk() {
     let site = Site::new();
     let desk = desk(&site, &[]);

@@ -101,7 +101,7 @@ impl Admission<'_> {
             contact::recall(fleet, self.host, node).await;
         }
         let user = fleet.user_of(node, &token);
-        if user.as_ref().is_some_and(|it| *it != self.key()) {
+        if user.as_ref().map_or_else(|| self.is_used_up(node, &token), |it| *it != self.key()) {
             return Err(Refusal::UsedToken);
         }
         check_expiry(&token)?;
@@ -110,7 +110,7 @@ impl Admission<'_> {
 
     async fn redeem_batch(&self, batch: &NodeId, secret: &str) -> Result<Admitted, Refusal> {
         let (fleet, token) = (self.fleet, self.token(batch, secret).ok_or(Refusal::WrongToken)?);
-        let Scope::Batch { count, needs_approval } = token.scope else {
+        let Scope::Batch { needs_approval, .. } = token.scope else {
             return Err(Refusal::WrongToken);
         };
         match self.holder().filter(|(_, it)| it.token == token.hash) {
@@ -120,11 +120,13 @@ impl Admission<'_> {
                 Standing::Approved => self.enrol(node, &token, false).await,
                 Standing::Enrolled => self.enrol(node, &token, true).await,
             },
-            None if fleet.records.lock().uses_of(&token) >= count => Err(Refusal::UsedToken),
+            None if self.is_used_up(batch, &token) => Err(Refusal::UsedToken),
             None => {
                 check_expiry(&token)?;
                 let is_free = |it: &NodeId| {
                     fleet.unit(self.host, it).is_none()
+                        && !fleet.issuers().contains(it)
+                        && !self.config.admin.access.peers.contains(it)
                         && !fleet.is_revoked(it)
                         && fleet.deleted_grant(it).is_none()
                 };
@@ -167,6 +169,7 @@ impl Admission<'_> {
             || fleet.value(KEY_PREFIX, &node).is_some();
         let generation = replaces.then(|| now_secs().max(present.unwrap_or(0).saturating_add(1)));
         let chains = self.certify(&node, &grant, Occasion::Enrolment, generation)?;
+        self.issuer.spent.note_use(token, self.key())?;
         let ca = self.issuer.ca().id().ok();
         let before = fleet.records.lock().get(&node).holder;
         let first_token = before.map(|it| it.first_token.unwrap_or(it.token));
@@ -232,8 +235,16 @@ impl Admission<'_> {
     fn token(&self, name: &NodeId, secret: &str) -> Option<Invitation> {
         let token = self.fleet.records.lock().get(name).token;
         token.filter(|it| {
-            it.issuer == *self.fleet.node() && it.hash == fingerprint(secret.as_bytes())
+            it.issuer == *self.fleet.node()
+                && it.hash == fingerprint(secret.as_bytes())
+                && !self.issuer.spent.get(it).is_withdrawn
         })
+    }
+
+    /// Whether other keys have all its uses.
+    fn is_used_up(&self, name: &NodeId, token: &Invitation) -> bool {
+        self.fleet.uses_of(name, token) >= token.count()
+            && !self.issuer.spent.get(token).keys.contains(&self.key())
     }
 
     /// The name that the key has.

@@ -121,12 +121,15 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
         } else if next_at <= instant() {
             let asked =
                 ask((fleet, host), (&enrolment, &identity), token.as_ref(), links.as_ref()).await;
+            // Its issuer may still sign with the authority that is phased out.
+            let is_certified = asked.as_ref().is_ok_and(|it| it.chains.is_some());
             let outcome = match asked {
                 Ok(given) => install((fleet, host), enrolment, given, token.as_ref()).await,
                 Err(error) => Err(error),
             };
             if outcome.is_ok() {
-                (fetched, renewed_for) = (announced, phased_out);
+                fetched = announced;
+                renewed_for = if is_certified { phased_out } else { renewed_for };
             }
             match &outcome {
                 Err(FleetError::Refused(_, why)) if *why == Refusal::RevokedNode.to_string() => {

@@ -21,12 +21,15 @@ use super::applicant::{Answer, Credentials, Proof, Request};
 use super::attempts::{self, Attempts};
 use super::state::Dir;
 use super::token_file::TokenFile;
-use super::{Cause, Fleet, FleetError, Host, trust};
+use super::units::spent::SpentTokens;
+use super::{Cause, Fleet, FleetError, Host, own_ca, trust};
 use crate::access::settings::Change;
 use crate::admin::audit::Entry;
 
 /// Most tokens that have not expired.
 pub(super) const TOKENS_MAX: usize = 16_384;
+/// How long after its start an issuer waits for the others, which may have deleted a token.
+const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(30);
 const CRL_LOOK: Duration = Duration::from_secs(2);
 
 /// The CA of a node that enrols others.
@@ -34,6 +37,7 @@ pub struct Issuer {
     ca_dir: PathBuf,
     passphrase_file: Option<PathBuf>,
     pub(super) token_file: TokenFile,
+    pub(super) spent: SpentTokens,
     pub(super) fleet: OnceLock<Weak<Fleet>>,
 }
 
@@ -51,6 +55,7 @@ impl Issuer {
         let this = Self {
             ca_dir,
             passphrase_file,
+            spent: SpentTokens::open(dir.clone())?,
             token_file: TokenFile::open(dir)?,
             fleet: OnceLock::new(),
         };
@@ -122,6 +127,9 @@ impl Issuer {
         if !is_renewal && let Err(error) = self.token_file.replicate(fleet, host).await {
             return Answer::Deferred(error.to_string());
         }
+        if !is_renewal && awaits_other_issuers(fleet, host) {
+            return Answer::Deferred("the issuer has not caught up with the others".to_owned());
+        }
         let (key, from) = (&applicant.public_key, Some(applicant.addr));
         let outcome = self.answer((fleet, host), &request, key, from, own_settings).await;
         let is_audited = match &outcome {
@@ -159,6 +167,16 @@ impl Issuer {
     }
 }
 
+fn awaits_other_issuers(fleet: &Fleet, host: &dyn Host) -> bool {
+    let is_awaited = |it: &NodeId| {
+        it != fleet.node()
+            && !fleet.is_revoked(it)
+            && host.member(it).is_some()
+            && (host.lacks_settings() || !host.linked().contains(it))
+    };
+    fleet.started_at.elapsed() < CATCH_UP_WAIT_MAX && fleet.issuers().iter().any(is_awaited)
+}
+
 /// Answers applicants one at a time.
 pub(super) async fn run(
     fleet: &Fleet,
@@ -184,6 +202,8 @@ pub(super) async fn run(
                 fleet.note("the join tokens of tokens.json are not replicated", outcome);
                 // All development meshes of a user share one CA, and its list.
                 if !fleet.started_with.mesh.dev {
+                    let outcome = own_ca::follow(fleet, host, &issuer.ca_dir);
+                    fleet.note("the changes of fleet.ca_dir are not followed", outcome);
                     let outcome = trust::announce(fleet, host, issuer.ca()).await;
                     fleet.note("the revocation list is not published", outcome);
                 }

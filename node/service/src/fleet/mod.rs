@@ -9,7 +9,7 @@
 //! | `token`, `applicant`, `origin` | enrolment, at the new node |
 //! | `issuer`, `admission`, `attempts`, `first_node`, `token_file` | enrolment, at the issuer |
 //! | `units` | the record of each unit |
-//! | `trust` | revocation lists and authorities |
+//! | `trust`, `own_ca` | revocation lists and authorities |
 //! | `program` | programs that go through the mesh |
 //! | `certificates` | the tasks that renew certificates and watch their files |
 //! | `draining` | the tasks that finish narrowing a grant |
@@ -31,6 +31,7 @@ mod issuer;
 mod layer;
 mod managed;
 mod origin;
+mod own_ca;
 #[doc(hidden)]
 pub mod program;
 mod released;
@@ -128,6 +129,12 @@ pub trait Host: Send + Sync + 'static {
     #[doc(hidden)]
     fn unlinked(&self) -> Vec<NodeId> {
         Vec::new()
+    }
+
+    /// Whether it has yet to get the settings that its peers have.
+    #[doc(hidden)]
+    fn lacks_settings(&self) -> bool {
+        false
     }
 
     /// Whether a new unit becomes a leaf, unless its own key says otherwise.
@@ -281,6 +288,7 @@ impl Fleet {
             revoked: Notify::new(),
             stop: watch::Sender::new(false),
         };
+        program::update::note_trial(&this);
         this.reconfigure(config);
         stored.iter().for_each(|setting| this.grants.apply(setting));
         this.apply(stored);

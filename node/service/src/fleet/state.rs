@@ -9,6 +9,8 @@
 //! | `record` | the unit's grant and record as its issuer has signed them, for an issuer that is restored |
 //! | `node.key.for` | the token and the directory that the key was made for |
 //! | `program.json`, `programs/` | the programs that have come through the mesh |
+//! | `spent-tokens.json` | an issuer's tokens that are used or withdrawn |
+//! | `issuer-ca.pem` | an enrolled issuer's `ca.pem` as it has last followed it |
 //! | `tokens.json` | the join tokens of an earlier release, until they are replicated |
 
 use std::collections::BTreeMap;

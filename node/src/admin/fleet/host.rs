@@ -5,6 +5,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use verge_broker_core::internal::Freshness;
 use verge_broker_core::internal::Loss;
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_config::Config;
@@ -59,6 +60,10 @@ impl Host for Admin {
         let mesh = self.mesh.load();
         let members = mesh.members.iter().filter(|it| !it.is_self && !it.linked && it.is_alive());
         members.filter_map(|it| it.node_id.parse().ok()).collect()
+    }
+
+    fn lacks_settings(&self) -> bool {
+        self.shared.catch_up().settings == Freshness::Behind
     }
 
     fn has_leaves(&self) -> Pin<Box<dyn Future<Output = bool> + '_>> {

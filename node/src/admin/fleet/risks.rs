@@ -28,6 +28,10 @@ pub(super) enum Risk {
     #[error("the revocation list names a certificate of the issuer {0}")]
     RevokesIssuer(NodeId),
     #[error(
+        "{file} would readmit {count} certificates that its earlier list revokes: revoke them again, unless they have expired"
+    )]
+    Readmits { file: String, count: usize },
+    #[error(
         "no node that has answered would take this program: it runs it already, is of another architecture, has no fleet.release_keys, or has an offer for its role or name"
     )]
     UnwantedProgram,
@@ -48,6 +52,10 @@ impl Change<'_> {
         let files = edits.iter().filter(|it| it.key.starts_with(FILE_PREFIX));
         let revoked =
             || files.clone().find_map(|it| self.fleet.issuer_revoked_by(it.value.as_ref()?));
+        let readmits = |edit: &Edit| {
+            let count = history.revocations_undone_by(edit);
+            (count > 0).then(|| Risk::Readmits { file: edit.key.clone(), count })
+        };
         (self.fleet.lacks_revisions().then_some(Risk::LacksRevisions))
             .or(opens.then_some(Risk::Opens))
             .or_else(|| self.of_silent_nodes())
@@ -56,6 +64,7 @@ impl Change<'_> {
             })
             .or_else(|| self.lock_out())
             .or_else(|| revoked().map(Risk::RevokesIssuer))
+            .or_else(|| files.clone().find_map(readmits))
             .or_else(|| self.is_program_unwanted().then_some(Risk::UnwantedProgram))
     }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
-use verge_runtime::command::Failure;
+use verge_runtime::command::{EXIT_SETUP, Failure};
 use verge_runtime::systemd;
 
 use super::slots::{self, Slots, Trial};
@@ -118,6 +118,8 @@ fn choose(dir: &Dir, keys: &[String], own: &Path) -> Result<(), FleetError> {
     let outcome = run_child(launched(&path, own, &manifest.sha256), SETTLED_AFTER, &|| true);
     match outcome.map_err(|error| FleetError::File(path, error))? {
         Outcome::Ended(status) if status.code() == Some(RESTART_STATUS) => start_again(own),
+        // The node's set-up is at fault, as when it runs already. No other program would do better.
+        Outcome::Ended(status) if status.code() == Some(EXIT_SETUP.into()) => exit_as(status),
         Outcome::Ended(status) if !status.success() && began.elapsed() < SETTLED_AFTER => {
             // If this is not stored, it is tried once more.
             let _ = Slots::update(dir, |it| it.note_crash(&status.to_string()));

@@ -67,20 +67,26 @@ pub(in crate::fleet) fn wanted(
     Ok(Some((offer, manifest)))
 }
 
+/// The trial that this process is.
+fn own_trial(fleet: &Fleet) -> Option<(Trial, Manifest)> {
+    let (hash, trial) = (running()?, Slots::load(&fleet.managed.dir).ok()?.trial?);
+    let manifest = trial.release.manifest().ok().filter(|it| it.sha256 == hash)?;
+    Some((trial, manifest))
+}
+
+/// Call it before the status is first asked for, or that shows a program on trial as kept.
+pub(in crate::fleet) fn note_trial(fleet: &Fleet) {
+    if own_trial(fleet).is_some() {
+        fleet.set_program(ProgramState::Restarting, None);
+    }
+}
+
 /// Keeps a program on trial once the issuer has heard from it. The launcher ends it otherwise.
 pub(in crate::fleet) async fn end_trial(fleet: &Fleet, host: &dyn Host) {
     let dir = &fleet.managed.dir;
-    let Some(Trial { release, issuer, peers, within, .. }) =
-        Slots::load(dir).ok().and_then(|it| it.trial)
-    else {
+    let Some((Trial { release, issuer, peers, within, .. }, manifest)) = own_trial(fleet) else {
         return;
     };
-    let Some(manifest) =
-        release.manifest().ok().filter(|it| running().as_ref() == Some(&it.sha256))
-    else {
-        return;
-    };
-    fleet.set_program(ProgramState::Restarting, None);
     tokio::time::sleep((within / PROVING_DIVISOR).saturating_sub(fleet.started_at.elapsed())).await;
     apply::rejoin((fleet, host), Some(&issuer), peers, Report::Runs(manifest.sha256)).await;
     let keep = |it: &mut Slots| it.keep(&release, manifest.signed_at, wall());

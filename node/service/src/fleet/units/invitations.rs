@@ -119,6 +119,7 @@ impl Fleet {
         if invitation.scope == Scope::First {
             changes.push((format!("{GRANT_PREFIX}{name}"), Some(grant.encode())));
         }
+        let replaced = earlier.clone();
         let warning = match invitation.scope {
             Scope::Replacement(_) => Some(format!(
                 "the name '{name}' is in use: the unit that uses this token takes its place, and the present one is refused from then on"
@@ -128,6 +129,7 @@ impl Fleet {
                 .map(|_| format!("the earlier token for '{name}' can no longer be used")),
         };
         issue(host, changes).await?;
+        self.withdraw(replaced.as_ref())?;
         Ok(TokenView {
             token: Some(token.to_string()),
             join: self.join_address(),
@@ -142,9 +144,8 @@ impl Fleet {
     /// The change cannot be stored.
     pub async fn delete_token(&self, host: &dyn Host, name: &NodeId) -> Result<bool, FleetError> {
         let _turn = self.recording.lock().await;
-        if self.records.lock().get(name).token.is_none() {
-            return Ok(false);
-        }
+        let Some(token) = self.records.lock().get(name).token else { return Ok(false) };
+        self.withdraw(Some(&token))?;
         let is_invited = self.unit(host, name).is_some_and(|it| it.state == UnitState::Invited);
         let grant = is_invited.then(|| (format!("{GRANT_PREFIX}{name}"), None));
         issue(host, [(Invitation::key(name), None)].into_iter().chain(grant).collect())
@@ -173,6 +174,19 @@ impl Fleet {
             .or(mesh.advertise.map(|it| it.to_string()))
     }
 
+    pub(super) fn withdraw(&self, token: Option<&Invitation>) -> Result<(), FleetError> {
+        self.issuer().zip(token).map_or(Ok(()), |(issuer, token)| issuer.spent.withdraw(token))
+    }
+
+    /// How many keys have used a token, or wait for approval with it. After a restore the records may lack some.
+    pub(in crate::fleet) fn uses_of(&self, name: &NodeId, token: &Invitation) -> usize {
+        let enrolled = self.issuer().map_or(0, |it| it.spent.get(token).keys.len());
+        match token.is_batch() {
+            true => self.records.lock().uses_of(token, enrolled),
+            false => enrolled.max(self.user_of(name, token).is_some().into()),
+        }
+    }
+
     /// That of the key which has last replaced another under a name.
     pub(in crate::fleet) fn generation(&self, name: &NodeId) -> Option<i64> {
         trust::successor(&self.value(KEY_PREFIX, name)?).1
@@ -188,12 +202,7 @@ impl Fleet {
     }
 
     pub(super) fn token_view(&self, name: &NodeId, token: &Invitation) -> TokenView {
-        let (count, used) = match token.scope {
-            Scope::Batch { count, .. } => (count, self.records.lock().uses_of(token)),
-            Scope::First | Scope::Replacement(_) => {
-                (1, usize::from(self.user_of(name, token).is_some()))
-            }
-        };
+        let (count, used) = (token.count(), self.uses_of(name, token));
         let is_pinned = || {
             let own = self.authority.identity().filter(|_| token.issuer == *self.node());
             own.zip(token.pin.as_ref())
@@ -204,6 +213,7 @@ impl Fleet {
             () if token.expires <= wall() => "expired",
             () if !self.issuers().contains(&token.issuer)
                 || self.is_revoked(&token.issuer)
+                || self.issuer().is_some_and(|it| it.spent.get(token).is_withdrawn)
                 || !is_pinned() =>
             {
                 "invalid"

@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `record` | the replicated settings |
 //! | `invitations` | makes, lists and deletes join tokens |
+//! | `spent` | the uses of an issuer's own tokens, outside its store |
 //! | `contact` | the task that records when a unit was last there, and what it held |
 
 pub(super) mod contact;
 mod invitations;
 pub(super) mod record;
+pub(super) mod spent;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -164,9 +166,9 @@ impl Fleet {
     ) -> Result<(), FleetError> {
         let (_turn, name) = (self.recording.lock().await, &unit.node_id);
         let Record { holder, token, contact } = self.records.lock().get(name);
-        let mut changes = Vec::from_iter(
-            token.filter(|it| !it.is_batch()).map(|_| (Invitation::key(name), None)),
-        );
+        let token = token.filter(|it| !it.is_batch());
+        self.withdraw(token.as_ref())?;
+        let mut changes = Vec::from_iter(token.map(|_| (Invitation::key(name), None)));
         changes
             .extend(self.grants.get(name.key()).map(|_| (format!("{GRANT_PREFIX}{name}"), None)));
         match holder {

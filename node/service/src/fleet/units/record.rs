@@ -146,14 +146,27 @@ impl Records {
     }
 
     /// How many units have used a token, or wait for approval with it.
-    pub(in crate::fleet) fn uses_of(&self, token: &Invitation) -> usize {
+    pub(in crate::fleet) fn uses_of(&self, token: &Invitation, enrolled_min: usize) -> usize {
         let has_used =
             |it: &Holder| it.token == token.hash || it.first_token.as_ref() == Some(&token.hash);
-        self.holders().filter(|(_, it)| has_used(it) && it.standing != Standing::Rejected).count()
+        let (mut enrolled, mut waiting) = (0, 0);
+        for (_, holder) in self.holders().filter(|(_, it)| has_used(it)) {
+            match holder.standing {
+                Standing::Enrolled | Standing::Retired => enrolled += 1,
+                Standing::Pending(_) | Standing::Approved => waiting += 1,
+                Standing::Rejected => {}
+            }
+        }
+        enrolled_min.max(enrolled) + waiting
     }
 }
 
 impl Invitation {
+    /// How many keys it enrols.
+    pub(in crate::fleet) fn count(&self) -> usize {
+        if let Scope::Batch { count, .. } = self.scope { count } else { 1 }
+    }
+
     pub(in crate::fleet) fn is_batch(&self) -> bool {
         matches!(self.scope, Scope::Batch { .. })
     }
