@@ -3,6 +3,7 @@
 import asyncio
 from pathlib import Path
 
+from . import confinement
 from .disk import Disk
 from .history import Stream
 from .layout import Place, Role, layout
@@ -20,6 +21,7 @@ class Mesh:
         self.nodes: dict[Place, Node] = {}
 
     async def open(self, *, data_dir: Path, log_dir: Path, has_disks: bool) -> None:
+        (data_dir / "acl.toml").write_text(confinement.ACL)
         for place in self.places:
             await self.network.open(place)
             root = data_dir / place.name
@@ -30,7 +32,7 @@ class Mesh:
                 place=place,
                 ports=self.network.ports[place],
                 program=self.options.bin_dir / program,
-                arguments=self.arguments(place),
+                arguments=self.arguments(place, data_dir),
                 home=data_dir,
                 root=root,
                 log_file=log_dir / f"{place.name}.log",
@@ -40,10 +42,23 @@ class Mesh:
             await node.start()
         for node in self.brokers:
             await self.wait_until_in_step(node)
+        if self.options.confined:
+            for node in self.nodes.values():
+                await self.grant(node)
+            await confinement.enforce(self.brokers[0])
+
+    async def grant(self, node: Node) -> None:
+        if distance := self.options.confined:
+            fields = confinement.grant_of(node.place, self.places.index(node.place), distance)
+            await confinement.grant(self.brokers[0], node, fields)
 
     async def close(self) -> None:
         self.network.close()
         await asyncio.gather(*(node.close() for node in self.nodes.values()))
+
+    @property
+    def has_leaves(self) -> bool:
+        return self.options.leaves or self.options.confined is not None
 
     @property
     def brokers(self) -> list[Node]:
@@ -68,7 +83,7 @@ class Mesh:
 
         await until(f"{node.id} is in step", in_step)
 
-    def arguments(self, place: Place) -> list[str]:
+    def arguments(self, place: Place, data_dir: Path) -> list[str]:
         regionals = [it for it in self.places if it.role is Role.REGIONAL]
         settings = [
             "mesh.dev=true",
@@ -80,10 +95,12 @@ class Mesh:
         if place.role is not Role.CLOUD:
             settings += ["node.shards=2", "things.enabled=true"]
             settings += [f"uplink.select={Stream.TELEMETRY}/#", *self.options.settings]
+            if self.options.confined:
+                settings += [f"authz.acl_file={data_dir / 'acl.toml'}", *confinement.SETTINGS]
             if self.options.strict:
                 settings += ["session.copies=2", "session.copies_promise=strict"]
         seeds = [self.network.ports[it].relay for it in regionals if it != place]
-        if self.options.leaves:
+        if self.has_leaves:
             settings = ["mesh.topology=leaves", "mesh.neighbours_max=0", *settings]
         else:
             settings = ["mesh.topology=full", *settings]

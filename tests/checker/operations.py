@@ -68,6 +68,7 @@ class Operator:
                     await self.decommission(node)
                     self.units_replaced += 1
                     node.id = f"{node.place.name}-{self.units_replaced}"
+                    await self.mesh.grant(node)
                 node.erase()
                 await node.start()
         await self.mesh.wait_until_in_step(node)

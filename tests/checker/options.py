@@ -15,6 +15,7 @@ class Options:
     regions: int
     strict: bool
     leaves: bool
+    confined: str | None
     settings: list[str]
     power_optional: bool
     wipe: bool
@@ -33,6 +34,7 @@ def parse() -> Options:
     add("--regions", type=int, choices=(1, 2), default=1, help="regions of four nodes")
     add("--strict", action="store_true", help="keep strict session replicas")
     add("--leaves", action="store_true", help="let units link only to their servers")
+    add("--confined", choices=("near", "far"), help="confine such units, near or far apart")
     add(
         "--set",
         action="append",

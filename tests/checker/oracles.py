@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 from .history import History, NewSession, Stream
 from .layout import Role
-from .survey import Survey
+from .survey import NodeState, Survey
 
 Cases = Iterator[str]
 # By the name of the oracle.
@@ -73,10 +73,23 @@ def unsubscribe_undone(history: History, _: Survey) -> Cases:
             yield f"{ended.client} still gets {ended.filter}"
 
 
+def keepers(topic: str, history: History, survey: Survey) -> dict[str, NodeState]:
+    """leaves.md: a leaf needs a retained value only for its subscribers. Other nodes need all."""
+    sent = history.of(Stream.STATE, Stream.SIGN)
+    readers = next(it.recipients for it in sent if it.topic == topic)
+    places = {survey.clients[it].place for it in readers}
+    return {
+        name: node
+        for name, node in survey.nodes.items()
+        if not node.is_leaf or name in places or topic in node.retained
+    }
+
+
 def retained_values_differ(history: History, survey: Survey) -> Cases:
     """mqtt.md, Retained messages."""
     for topic in sorted({it.topic for it in history.of(Stream.STATE, Stream.SIGN)}):
-        values = {name: node.retained.get(topic) for name, node in survey.nodes.items()}
+        nodes = keepers(topic, history, survey)
+        values = {name: node.retained.get(topic) for name, node in nodes.items()}
         if len(set(values.values())) > 1:
             yield f"{topic}: {values}"
 
@@ -89,7 +102,7 @@ def older_retained_value_won(history: History, survey: Survey) -> Cases:
             allowed[message.topic] = []
         allowed.setdefault(message.topic, [""]).append(message.payload)
     for topic, values in allowed.items():
-        kept = {node.retained.get(topic, "") for node in survey.nodes.values()}
+        kept = {node.retained.get(topic, "") for node in keepers(topic, history, survey).values()}
         for value in sorted(kept - set(values)):
             yield f"{topic} has {value or 'nothing'}, not {values[0] or 'nothing'}"
 

@@ -30,6 +30,7 @@ class NodeState:
     imbalance: str | None
     # How much waits, by kind.
     pending: dict[str, int]
+    is_leaf: bool = False
 
 
 @dataclass
@@ -56,11 +57,11 @@ async def take(mesh: Mesh, workload: Workload) -> Survey:
         )
         for name, session in workload.sessions.items()
     }
-    nodes = {node.place.name: await node_state(node) for node in mesh.brokers}
+    nodes = {node.place.name: await node_state(node, mesh) for node in mesh.brokers}
     return Survey(nodes, clients, await rows(*mesh.with_role(Role.CLOUD)))
 
 
-async def node_state(node: Node) -> NodeState:
+async def node_state(node: Node, mesh: Mesh) -> NodeState:
     ledger, drain = await asyncio.gather(node.api("ledger"), node.api("drain"))
     custody = {part: count for part, count in drain["held"]["parts"].items() if part != "sessions"}
     things = VEHICLES if node.place.role is Role.REGIONAL else []
@@ -71,6 +72,7 @@ async def node_state(node: Node) -> NodeState:
         balance=ledger["balance"],
         imbalance=ledger["imbalance"],
         pending={"deliveries": ledger["held"], **custody},
+        is_leaf=mesh.has_leaves and node.place.role is Role.UNIT,
     )
 
 

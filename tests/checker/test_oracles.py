@@ -43,6 +43,16 @@ class Oracles(unittest.TestCase):
         self.qos1.acknowledged = False
         self.assert_finds()
 
+    def test_a_leaf_needs_the_retained_values_of_its_subscribers_and_keeps_no_other(self) -> None:
+        self.unit.is_leaf = True
+        del self.unit.retained["sign/a"]
+        self.assert_finds("retained_values_differ", "subscriber_has_stale_value")
+        self.survey.clients["car"].place = REGIONAL.name
+        self.regional.sessions, self.unit.sessions = self.unit.sessions, []
+        self.assert_finds()
+        self.unit.retained["state/a"] = "old"
+        self.assert_finds("retained_values_differ", "older_retained_value_won")
+
     def test_every_recipient_counts(self) -> None:
         self.qos2.recipients.append("office")
         self.assert_finds("message_lost")
