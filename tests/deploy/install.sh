@@ -148,6 +148,51 @@ same "$(inside ls /var/lib/verge-cloud) $(inside ls /var/backups/verge)" "lake m
 same "$(inside ls /etc/verge | xargs)" "mesh-ca.pem mesh-crl.pem mesh.key mesh.pem"
 same "$(inside find /etc/systemd -name 'verge*')" ""
 
+step "the service enrols, keeps a program from the mesh through a kill, and goes back from one that ends"
+# shellcheck disable=SC2016 # The inner shell expands them.
+script '
+    apt-get install -qq --no-install-recommends /packages/new/verge_*.deb >/dev/null
+    systemctl stop verge
+    rm -r /var/lib/verge
+    cd /root
+    verge init desk --node-id desk --advertise 127.0.0.1:7400 --listen tls://127.0.0.1:8884 --admin 127.0.0.1:18084
+    systemd-run --quiet --unit=desk --service-type=notify verge run --config /root/desk/verge.toml --listen tls://127.0.0.1:8885
+    export VERGE_ADMIN=127.0.0.1:18084 VERGE_API_KEY_FILE=/root/desk/admin.secret
+    verge ctl config set fleet.rejoin_timeout=20s
+    verge ctl join-token rsu-1 2>/dev/null | install -m 640 -g verge /dev/stdin /etc/verge/token
+    cat >>/etc/verge/verge.toml <<END
+[mesh]
+join = ["127.0.0.1:7400"]
+[fleet]
+join_token_file = "/etc/verge/token"
+release_keys = ["$(verge program key release.key)"]
+END
+    systemctl start verge
+    { cat /usr/bin/verge; echo another build; } >good
+    chmod +x good
+    verge program sign good --key release.key
+    cp /usr/bin/false bad
+    verge program sign bad --key release.key --program-version 99.0.0' >/dev/null
+desk() { inside verge ctl --admin 127.0.0.1:18084 --api-key-file /root/desk/admin.secret "$@"; }
+has_update() { desk program | grep -E "^rsu-1 .* $1"; }
+good="$(inside sha256sum /root/good | cut -c 1-12)"
+eventually has_update current
+pid="$(property verge MainPID)"
+desk program add /root/good.signed --role rsu >/dev/null
+eventually has_update "current +$good"
+same "$(property verge MainPID) $(property verge NRestarts)" "$pid 0"
+inside systemctl reload verge
+inside systemctl kill --signal KILL verge
+eventually restarted
+eventually has_update "current +$good"
+desk program add /root/bad.signed --role rsu >/dev/null
+eventually has_update "failed +$good"
+same "$(property verge NRestarts) $(property verge ActiveState)" "1 active"
+inside systemctl stop verge desk
+same "$(property verge Result) $(property verge ExecMainStatus)" "success 0"
+refused logged verge 'not permitted|Permission denied|Read-only'
+script 'apt-get purge -qq verge >/dev/null 2>&1'
+
 step "the archives, as docs/operate/install.md installs them"
 script 'rm -r /etc/verge /var/backups/verge; userdel verge'
 script "cd /packages/new; $(commands_of operate/install.md Archives)" >/dev/null 2>"$work/errors" || fail "$(cat "$work/errors")"
