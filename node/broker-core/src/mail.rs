@@ -36,7 +36,7 @@ pub enum ToShard {
     /// The answer to [`ToHub::Fence`], for this ticket and all before it.
     FencePassed(u64),
     /// A server's word on this leaf's lease for a client.
-    Lease(verge_model::ClientKey, LeaseMail),
+    Lease(Box<verge_model::ClientKey>, LeaseMail),
     /// A work queue's message for a worker.
     Offer(Box<verge_queues::Offer>),
     /// A step of shadows and jobs, for the first shard.

@@ -96,7 +96,7 @@ impl Hub {
             LeaseFrame::Presenting | LeaseFrame::Presented | LeaseFrame::Changes(_) => return,
         };
         let shard = self.shard_of(&client);
-        self.outputs.push_back(HubAction::Mail(shard, ToShard::Lease(client, mail)));
+        self.outputs.push_back(HubAction::Mail(shard, ToShard::Lease(Box::new(client), mail)));
     }
 }
 

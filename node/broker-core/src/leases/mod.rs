@@ -75,6 +75,7 @@ pub(crate) struct Subscription<'a> {
 
 impl NodeShared {
     /// Whether this node is a leaf that needs leases.
+    #[inline]
     pub(crate) fn is_confined(&self) -> bool {
         self.leaves.is_leaf() && self.grants.confines(self.node)
     }

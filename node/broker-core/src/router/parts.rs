@@ -33,7 +33,16 @@ pub struct FilterParts<'a> {
 impl<'a> FilterParts<'a> {
     /// Takes `text` apart. What is no valid prefix belongs to the filter.
     #[must_use]
+    #[inline]
     pub fn of(text: &'a str) -> Self {
+        if text.starts_with('$') {
+            return Self::of_prefixed(text);
+        }
+        let narrow = Narrow::Anywhere;
+        Self { text, shared: false, narrow, prefix: "", exclusive: false, filter: text }
+    }
+
+    fn of_prefixed(text: &'a str) -> Self {
         let Prefixed { shared, exclusive, within, prefix, filter } = Prefixed::of(text);
         let narrow = match within {
             Within::Anywhere => Narrow::Anywhere,
