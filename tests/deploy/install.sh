@@ -154,10 +154,10 @@ script '
     apt-get install -qq --no-install-recommends /packages/new/verge_*.deb >/dev/null
     systemctl stop verge
     rm -r /var/lib/verge
-    cd /root
+    cd /opt
     verge init desk --node-id desk --advertise 127.0.0.1:7400 --listen tls://127.0.0.1:8884 --admin 127.0.0.1:18084
-    systemd-run --quiet --unit=desk --service-type=notify verge run --config /root/desk/verge.toml --listen tls://127.0.0.1:8885
-    export VERGE_ADMIN=127.0.0.1:18084 VERGE_API_KEY_FILE=/root/desk/admin.secret
+    systemd-run --quiet --unit=desk --service-type=notify verge run --config /opt/desk/verge.toml --listen tls://127.0.0.1:8885
+    export VERGE_ADMIN=127.0.0.1:18084 VERGE_API_KEY_FILE=/opt/desk/admin.secret
     verge ctl config set fleet.rejoin_timeout=20s
     verge ctl join-token rsu-1 2>/dev/null | install -m 640 -g verge /dev/stdin /etc/verge/token
     cat >>/etc/verge/verge.toml <<END
@@ -173,19 +173,19 @@ END
     verge program sign good --key release.key
     cp /usr/bin/false bad
     verge program sign bad --key release.key --program-version 99.0.0' >/dev/null
-desk() { inside verge ctl --admin 127.0.0.1:18084 --api-key-file /root/desk/admin.secret "$@"; }
+desk() { inside verge ctl --admin 127.0.0.1:18084 --api-key-file /opt/desk/admin.secret "$@"; }
 has_update() { desk program | grep -E "^rsu-1 .* $1"; }
-good="$(inside sha256sum /root/good | cut -c 1-12)"
+good="$(inside sha256sum /opt/good | cut -c 1-12)"
 eventually has_update current
 pid="$(property verge MainPID)"
-desk program add /root/good.signed --role rsu >/dev/null
+desk program add /opt/good.signed --role rsu >/dev/null
 eventually has_update "current +$good"
 same "$(property verge MainPID) $(property verge NRestarts)" "$pid 0"
 inside systemctl reload verge
 inside systemctl kill --signal KILL verge
 eventually restarted
 eventually has_update "current +$good"
-desk program add /root/bad.signed --role rsu >/dev/null
+desk program add /opt/bad.signed --role rsu >/dev/null
 eventually has_update "failed +$good"
 same "$(property verge NRestarts) $(property verge ActiveState)" "1 active"
 inside systemctl stop verge desk

@@ -101,7 +101,7 @@ impl Server {
 
     fn grant(&mut self, unit: &str, subscribe: &[&str]) {
         let mut grant = Grant::new(Role::Rsu, "r".into());
-        let latitude = UNITS.iter().find(|it| it.0 == unit).unwrap().1;
+        let (_, latitude) = UNITS.into_iter().find(|(name, _)| *name == unit).unwrap();
         grant.area = Some((LatLon::new(latitude, 11.0).unwrap(), 500));
         grant.subscribe = subscribe.iter().map(|it| (*it).to_owned()).collect();
         self.set(format!("{GRANT_PREFIX}{unit}"), grant.encode());

@@ -218,7 +218,7 @@ fn route_of<S: Store + ?Sized>(
         let header =
             shared.leaves.may_be_leaf().then(|| store.session(key.session_no).ok()?).flatten();
         if let Some(header) = header.as_ref().filter(|header| header.client.realm().is_some()) {
-            // Another thread may not have come to this session yet.
+            // `load_but_routes` runs concurrently, and may not have read this header yet.
             shared.hold_session(SessionNo(key.session_no), &header.client);
             shared.leases.holdings.note_filter(SessionNo(key.session_no), filter.as_str());
         }
