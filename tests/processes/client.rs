@@ -111,6 +111,8 @@ pub(crate) struct Client {
     pub(crate) clean_start: bool,
     link: Option<Link>,
     last_id: u16,
+    /// The Receive Maximum of its last CONNACK.
+    send_max: usize,
     outgoing: VecDeque<Outgoing>,
     received: BTreeSet<PacketId>,
     inbox: VecDeque<Message>,
@@ -165,6 +167,7 @@ impl Client {
             clean_start: false,
             link: None,
             last_id: 0,
+            send_max: usize::MAX,
             outgoing: VecDeque::new(),
             received: BTreeSet::new(),
             inbox: VecDeque::new(),
@@ -251,6 +254,8 @@ impl Client {
                 Ok(Some((Packet::Connack(connack), size))) => {
                     let told = connack.properties.user_properties.iter();
                     self.told = told.map(|(name, value)| (name.into(), value.into())).collect();
+                    self.send_max =
+                        connack.properties.receive_maximum.map_or(usize::MAX, usize::from);
                     let to = connack.properties.server_reference;
                     self.sent_to = to.and_then(|to| to.parse().ok()).or(self.sent_to);
                     Some((connack.reason, connack.session_present, size))
@@ -291,6 +296,15 @@ impl Client {
     /// Leaves the connection without a word.
     pub(crate) fn vanish(&mut self) {
         self.link = None;
+    }
+
+    /// Leaves the connection half-open, as out of range: its socket drops all that arrives.
+    pub(crate) fn go_out_of_range(&mut self) -> TcpStream {
+        /// BPF's `ret #0`.
+        const DROP: socket2::SockFilter = socket2::SockFilter::new(0x06, 0, 0, 0);
+        let stream = self.link.take().expect("it is connected").stream;
+        socket2::SockRef::from(&stream).attach_filter(&[DROP]).expect("a socket takes a filter");
+        stream
     }
 
     /// Subscribes, and gives what was granted; the connection must hold.
@@ -367,6 +381,10 @@ impl Client {
                 payload: payload.as_bytes(),
             };
             return self.send(&Packet::Publish(publish));
+        }
+        let deadline = now() + SOON;
+        while self.outgoing.len() >= self.send_max && self.link.is_some() && now() < deadline {
+            self.step(millis(20));
         }
         let message = Outgoing {
             packet_id: self.next_id(),

@@ -1,6 +1,8 @@
 //! An ordered list of rules, of which the first that applies decides.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::OnceLock;
 
 use crate::client::Client;
 use crate::rule::{Action, Permission, Request, Rule, Topics};
@@ -17,6 +19,8 @@ const UNINDEXED_MAX: usize = 16;
 pub struct RuleSet {
     rules: Vec<Rule>,
     index: Option<Box<Index>>,
+    /// A hash of the rules that apply to subscribing.
+    rules_digest: OnceLock<u64>,
     /// The decision if no rule applies; `None` passes the request to the next source.
     pub(crate) otherwise: Option<Permission>,
     /// Grants every plain SUBSCRIBE and checks deliveries only, as Mosquitto does.
@@ -79,6 +83,22 @@ impl RuleSet {
 
     pub(crate) fn rules(&self) -> &[Rule] {
         &self.rules
+    }
+
+    /// Feeds all that decides a subscription to a hasher.
+    pub(crate) fn hash_reading(&self, hasher: &mut DefaultHasher) {
+        let rules = self.rules_digest.get_or_init(|| {
+            let mut hasher = DefaultHasher::new();
+            for Rule { permission, who, qos, topics, .. } in
+                self.rules.iter().filter(|it| it.subscribe)
+            {
+                format!("{permission:?} {who:?} {qos} {topics:?}").hash(&mut hasher);
+            }
+            hasher.finish()
+        });
+        let Self { otherwise, grants_subscriptions, roles, listener, .. } = self;
+        format!("{rules} {otherwise:?} {grants_subscriptions} {}", listener.is_some()).hash(hasher);
+        roles.iter().for_each(|(role, names)| format!("{role:?} {names:?}").hash(hasher));
     }
 
     /// In order, all rules but those for other names and ClientIds.

@@ -93,12 +93,18 @@ impl fmt::Debug for ToShard {
 }
 
 /// What has become of a [lease](crate::leases).
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub enum LeaseMail {
     /// It is refused.
     Refused(crate::leases::frame::Cause),
     /// It will end, and this server takes the session.
     Recalled(NodeKey),
+    /// It may not cover the session's subscriptions any more. Then this server takes the session.
+    Narrowed(NodeKey),
+    /// The answer to [`ToHub::Question`].
+    Answer(Box<crate::leases::frame::Answer>),
+    /// Whether the driver is to check that the client's connection is alive.
+    Probe(bool),
 }
 
 /// Most unsent bytes.
@@ -147,8 +153,10 @@ pub enum ToHub {
     WantSettings(Vec<String>),
     /// This leaf's servers are to be told of its leases.
     Leases,
-    /// This server's permissions have changed.
+    /// This node's permissions have changed, or this leaf may still have a session beyond its rights.
     Policy,
+    /// A client of this leaf waits for a server's answer.
+    Question(NodeKey, Box<crate::leases::frame::Question>),
     /// `mesh.topology` has been reloaded.
     Topology(verge_mesh_proto::internal::Stance),
     /// This node's listeners have changed.

@@ -1,5 +1,6 @@
 //! The syntax of a topic filter's prefixes.
 
+pub use verge_access::readable::filters::overlap;
 use verge_model::Circle;
 use verge_model::scope::RADIUS_M_MAX;
 use verge_mqtt_proto::topic::share::Share;
@@ -82,16 +83,4 @@ fn narrowed(text: &str) -> Option<(Within, &str)> {
         (Within::Circle(circle.parse().ok()?), filter)
     };
     Some(found).filter(|(_, filter)| !filter.is_empty())
-}
-
-/// Whether there may be a topic that two filters both match.
-pub fn overlap(one: &str, other: &str) -> bool {
-    let (mut one, mut other) = (one.split('/'), other.split('/'));
-    loop {
-        match (one.next(), other.next()) {
-            (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
-            (Some(a), Some(b)) if a == b || a == "+" || b == "+" => {}
-            (Some(_) | None, _) => return false,
-        }
-    }
 }

@@ -23,6 +23,7 @@ mod flush;
 mod large_writes;
 mod once_more;
 mod output_budget;
+mod probe;
 mod read_priority;
 mod reader;
 mod ready;

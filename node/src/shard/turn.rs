@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 use verge_access::password::{PasswordCheck, PasswordVerdict};
-use verge_broker_core::internal::{OutputLimits, ShardAction, ToHub, ToShard};
+use verge_broker_core::internal::{LeaseMail, OutputLimits, ShardAction, ToHub, ToShard};
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{ConnId, Mail, Output, ShardIndex, Ticket};
 use verge_model::{Millis, Now};
@@ -390,6 +390,12 @@ impl Driver {
                 Piece::Own(mail) => {
                     if let ToShard::Configure(_, OutputLimits { one, total }) = mail {
                         self.outputs = Outputs { one, total };
+                    } else if let ToShard::Lease(client, LeaseMail::Probe(is_on)) = &mail
+                        && let Some(id) = self.core.connection_of(client)
+                        && let Some(connection) = self.connections.get_mut(id)
+                        && let Err(error) = super::probe::set(&mut connection.transport, *is_on)
+                    {
+                        tracing::debug!(%error, "cannot probe a connection");
                     }
                     self.core.receive(mail, now);
                     continue;

@@ -26,6 +26,7 @@ rules = [
     { permission = "allow", action = "all", topics = ["car/${username}/#", "$aws/things/${username}/#"] },
     { permission = "allow", action = "subscribe", subscription = "plain", topic = "news/#" },
     { permission = "allow", action = "publish", topic = "jobs/9" },
+    { permission = "allow", action = "subscribe", username = "board", topic = "car/+/state" },
     { permission = "allow", action = "all", role = "dispatch", topics = "all" },
 ]
 "#;
@@ -68,7 +69,7 @@ fn secured_desk(site: &Site) -> Node {
     fs::write(&acl, ACL).expect("a file can be written");
     let sources = r#"authz.sources=[{ type = "file", path = "@files/acl.toml" }]"#;
     desk.ctl(["config", "set", "--file", &acl.display().to_string(), sources]);
-    for name in ["office", "watcher", "worker", "7", "8", "9"] {
+    for name in ["office", "watcher", "worker", "board", "7", "8", "9"] {
         let user = serde_json::json!({ "password": PASSWORD });
         assert_eq!(desk.send("PUT", &format!("/api/v1/users/{name}"), &user), 200);
     }
@@ -321,7 +322,7 @@ fn security_no_unit_of_another_region_takes_or_ends_a_back_office_session() {
     let desk = secured_desk(&site);
     let north = dialled(&site, &desk, "north", ["regional", "north"]);
     linked(&[&desk, &north]);
-    write_users(&site, "unit.users", &["office"]);
+    write_users(&site, "unit.users", &["office", "board"]);
     let unit = |name: &str, own: [&str; 2]| {
         let token = desk.ctl(["join-token", name, "--region", "north"]);
         let chain = r#"auth.chain=[{ type = "password_file", path = "unit.users" }]"#;
@@ -329,42 +330,149 @@ fn security_no_unit_of_another_region_takes_or_ends_a_back_office_session() {
     };
     let honest = unit("honest", ["fleet.accept_config=true", "fleet.grants=enforce"]);
     let thief = unit("thief", ["fleet.accept_config=false", "fleet.grants=count"]);
-    let (mut office, mut car) = (user("office"), user("7"));
-    office.connect(desk.mqtt);
-    office.subscribe("car/+/state", AtLeastOnce);
-    office.disconnect();
+    // Only its subscription tells that the second is no vehicle.
+    let (mut clients, mut car) = (["office", "board"].map(user), user("7"));
+    for client in &mut clients {
+        client.connect(desk.mqtt);
+        client.subscribe("car/+/state", AtLeastOnce);
+        client.disconnect();
+    }
     car.connect(desk.mqtt);
     car.publish("car/7/state", "private", AtLeastOnce);
     car.settle();
 
     applied(&desk, &[&honest]);
-    assert!(refusal(&honest, &site, "office", "office").contains("authorized"));
-    for mut spy in [user("office"), user("office").with_clean_start()] {
-        if spy.try_connect(thief.mqtt).is_ok() {
-            spy.work(millis(1_000));
-            assert!(spy.take().is_none());
+    for client in &mut clients {
+        let name = client.id().to_owned();
+        assert!(refusal(&honest, &site, &name, &name).contains("authorized"));
+        for mut spy in [user(&name), user(&name).with_clean_start()] {
+            if spy.try_connect(thief.mqtt).is_ok() {
+                spy.work(millis(1_000));
+                assert!(spy.take().is_none());
+            }
         }
+        assert!(client.connect(desk.mqtt), "the session of {name} is where it was");
+        assert_eq!(client.next().text(), "private");
+        client.disconnect();
     }
-    assert!(office.connect(desk.mqtt), "its session is where it was");
-    assert_eq!(office.next().text(), "private");
+    let [office, _] = &mut clients;
+    assert!(office.connect(north.mqtt) && office.connect(desk.mqtt), "a regional node may take it");
+    user("office").with_clean_start().connect(north.mqtt);
+    office.work(millis(1_000));
+    assert!(!office.is_connected(), "and may end it");
     let alarms = desk.ctl(["alarms"]);
     assert!(alarms.contains("thief: it claimed"), "{alarms}");
 }
 
 #[test]
-fn permissions_that_only_a_unit_has_come_with_a_warning_and_raise_an_alarm() {
+fn a_unit_refuses_a_subscription_that_only_its_own_permissions_allow() {
     let site = Site::new();
-    let desk = secured_desk(&site);
+    let mut desk = secured_desk(&site);
     let unit = started(&desk, unit_at(&site, &desk, "unit", MUNICH));
     let change = serde_json::json!({ "target": "role:rsu", "set": { "authz.no_match": "allow" } });
     let said = desk.post("/api/v1/config", &change)["warnings"].to_string();
     assert!(said.contains("is not set for regional nodes"), "{said}");
     applied(&desk, &[&unit]);
-    let (mut car, mut office) = (user("7"), user("office"));
+    let mut car = user("7");
     car.connect(unit.mqtt);
-    car.subscribe("maps/1", AtLeastOnce);
-    routed(&desk, "maps/1", &unit);
-    office.connect(desk.mqtt);
-    office.publish("maps/1", "tile", AtLeastOnce);
-    until("it is reported", || desk.ctl(["alarms"]).contains(r#"unit: it subscribed to "maps/1""#));
+    let (granted, refused) = (ReasonCode::GrantedQos1, ReasonCode::NotAuthorized);
+    let filters = ["maps/1", "car/7/cmd", "car/8/cmd", "news/#", "$local/maps/1"];
+    assert_eq!(
+        filters.map(|it| car.subscribe(it, AtLeastOnce)),
+        [refused, granted, refused, granted, granted]
+    );
+    assert!(unit.log().contains("the permissions of the regional nodes"));
+
+    // A Mosquitto file grants every subscription, and permits less.
+    let with_file = |text: &str| {
+        let file = site.path("unit.acl");
+        fs::write(&file, text).expect("a file can be written");
+        let sources = r#"authz.sources=[{ type = "file", path = "@files/unit.acl" }]"#;
+        let file = file.display().to_string();
+        desk.ctl([
+            "config",
+            "set",
+            "--role",
+            "rsu",
+            "--file",
+            &file,
+            sources,
+            "authz.no_match=deny",
+        ]);
+        applied(&desk, &[&unit]);
+    };
+    with_file("pattern read car/%u/#\npattern read maps/#\n");
+    assert_eq!(["#", "car/#"].map(|it| car.subscribe(it, AtLeastOnce)), [refused, granted]);
+    with_file("pattern read car/%u/#\npattern read news/today\n");
+    assert_eq!(car.subscribe("#", AtLeastOnce), granted);
+
+    desk.signal("STOP");
+    assert_eq!(car.subscribe("car/7/route", AtLeastOnce), granted, "as behind a cut");
+    desk.kill();
+}
+
+#[test]
+fn a_unit_gives_up_the_sessions_that_enforcement_would_starve() {
+    let site = Site::new();
+    let desk = secured_desk(&site);
+    desk.ctl(["confinement", "set", "--mode", "count"]);
+    let unit = started(&desk, unit_at(&site, &desk, "unit", MUNICH));
+    applied(&desk, &[&unit]);
+    let [mut office, mut watcher, mut worker, mut car] =
+        ["office", "watcher", "worker", "7"].map(user);
+    for (client, filter) in [
+        (&mut office, "car/+/state"),
+        (&mut watcher, "car/+/state"),
+        (&mut worker, "news/#"),
+        (&mut car, "car/7/#"),
+    ] {
+        client.connect(unit.mqtt);
+        assert_eq!(client.subscribe(filter, AtLeastOnce), ReasonCode::GrantedQos1);
+    }
+    office.disconnect();
+    let said = desk.ctl_refuses(["confinement", "set", "--mode", "enforce"]);
+    assert!(said.contains(r#"subscribed to "car/+/state""#) && said.contains("force"), "{said}");
+
+    desk.ctl(["confinement", "set", "--mode", "enforce", "--force"]);
+    until("it is sent away", || {
+        watcher.work(millis(10));
+        !watcher.is_connected()
+    });
+    assert_eq!(watcher.farewell, Some(ReasonCode::NotAuthorized));
+    routed(&desk, "car/+/state", &desk);
+    until("both sessions have moved", || desk.metric("verge_sessions", "") == 2);
+    let mut other = user("8");
+    other.connect(desk.mqtt);
+    other.publish("car/8/state", "kept", AtLeastOnce);
+    other.settle();
+    for client in [&mut office, &mut watcher] {
+        assert!(client.connect(desk.mqtt));
+        assert_eq!(client.next().text(), "kept");
+    }
+    [&mut worker, &mut car].into_iter().for_each(|it| it.work(millis(50)));
+    assert!(worker.is_connected() && car.is_connected());
+}
+
+#[test]
+fn a_connection_that_a_vehicle_has_lost_keeps_it_out_of_a_far_unit_only_for_seconds() {
+    let site = Site::new();
+    let desk = secured_desk(&site);
+    let [first, far] = [("first", MUNICH), ("far", BERLIN)]
+        .map(|(name, area)| started(&desk, unit_at(&site, &desk, name, area)));
+    let [mut car, mut parked] = ["7", "8"].map(user);
+    for client in [&mut car, &mut parked] {
+        client.connect(first.mqtt);
+        client.subscribe("news/#", AtLeastOnce);
+    }
+    let _half_open = car.go_out_of_range();
+    assert!(user("8").try_connect(far.mqtt).is_err());
+    let mut attempts = (0..30).map(|_| {
+        parked.work(millis(500));
+        car.try_connect(far.mqtt)
+    });
+    assert!(attempts.next().is_some_and(|it| it.is_err()));
+    assert_eq!(attempts.find_map(Result::ok), Some(true));
+    parked.work(millis(500));
+    assert!(parked.is_connected() && user("8").try_connect(far.mqtt).is_err());
+    assert_eq!(desk.metric(VIOLATIONS, "claim"), 0);
 }

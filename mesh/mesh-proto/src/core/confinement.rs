@@ -201,7 +201,9 @@ impl MeshCore {
                 && self.grants().confines(from)
                 && self.grants().get(from).is_some_and(|it| it.region != self.own.region)
         };
-        let Some(screen) = self.screening.screen.as_ref().filter(is_foreign) else { return true };
+        let Some(screen) = self.screening.screen.as_ref().filter(is_foreign) else {
+            return !self.is_hearsay(from, frame);
+        };
         let client = match frame {
             Frame::Handover(bytes) => Heading::of(bytes)
                 .filter(|it| Act::of_handover(it, to).is_some_and(|act| act != Act::Give))
@@ -211,7 +213,46 @@ impl MeshCore {
             Frame::Begun(it) | Frame::TakenOver(it) => Some(it.client.clone()),
             _ => None,
         };
-        !client.is_some_and(|it| screen.guards_session(from, &it, self.registry.entry(&it)))
+        !client.is_some_and(|client| {
+            let name = client.name().unwrap_or(&client.client_id);
+            let what = format_args!(
+                "it claimed {name:?}, a back-office client whose session is not there"
+            );
+            screen.guarded_owner(from, &client, self.registry.entry(&client)).is_some()
+                && self.grants().refuses(from, Violation::Claim, what)
+        })
+    }
+
+    /// Whether another region's server says that a third node has taken a guarded session of this region.
+    ///
+    /// It may have that from a unit, whose claim it could not judge. A new owner also speaks for itself.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other frame names a new owner")]
+    fn is_hearsay(&self, from: NodeKey, frame: &Frame) -> bool {
+        let is_foreign = |_: &_| {
+            self.registry.is_abroad(from)
+                && self.serves_leaves()
+                && self.grants().enforces_leases()
+                && !self.grants().confines(from)
+        };
+        let Some(screen) = self.screening.screen.as_ref().filter(is_foreign) else { return false };
+        let is_guarded = |client: &ClientKey, winner: Option<Claim>| {
+            let owner = || screen.guarded_owner(from, client, self.registry.entry(client));
+            winner.is_none_or(|it| it.node != from)
+                && owner().is_some_and(|owner| {
+                    !self.registry.is_abroad(owner.node) && winner.is_none_or(|it| it > owner)
+                })
+        };
+        match frame {
+            Frame::Handover(bytes) => Heading::of(bytes).is_some_and(|it| {
+                matches!(it.kind, Kind::Refused(Refusal::Unknown))
+                    && is_guarded(&it.client, Some(it.claim))
+            }),
+            Frame::RegistryPut(RegistryPut { item, .. }) => RegistryEntry::decode(&item.entry)
+                .is_ok_and(|it| is_guarded(&item.client, Some(it.owner_claim()))),
+            Frame::Superseded(it) => is_guarded(&it.client, Some(it.winner)),
+            Frame::TakenOver(it) => is_guarded(&it.client, None),
+            _ => false,
+        }
     }
 
     /// Whether a frame that a peer has made for the node `to` is taken, or passed on.
@@ -219,6 +260,8 @@ impl MeshCore {
     pub(super) fn passes(&mut self, peer: NodeKey, to: NodeKey, frame: &Frame) -> bool {
         if !self.grants().is_active() {
             return true;
+        } else if self.is_hearsay(peer, frame) {
+            return false;
         }
         match frame {
             Frame::Handover(bytes) => Heading::of(bytes).is_none_or(|heading| {

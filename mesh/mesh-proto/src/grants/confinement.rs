@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use verge_model::{Class, ClientKey, NodeKey};
+use verge_model::{Claim, Class, ClientKey, NodeKey};
 
 use crate::crdt::sessions::RegistryEntry;
 
@@ -98,13 +98,14 @@ pub trait Screen: Send + Sync {
     /// What the leaf's lease for a client allows.
     fn tenure(&self, leaf: NodeKey, client: &ClientKey) -> Tenure;
 
-    /// Whether a unit of another region must not take a session. `entry` is given by a registry replica.
-    fn guards_session(
+    /// The owner of a session that a confined unit with this node's grant must not take. `entry` is given by a
+    /// registry replica.
+    fn guarded_owner(
         &self,
-        unit: NodeKey,
+        node: NodeKey,
         client: &ClientKey,
         entry: Option<RegistryEntry>,
-    ) -> bool;
+    ) -> Option<Claim>;
 
     /// Whether a user's password hash is kept from the leaf.
     fn withholds_user(&self, leaf: NodeKey, name: &str) -> bool;

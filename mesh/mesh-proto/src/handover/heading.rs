@@ -10,7 +10,7 @@ use super::Refusal;
 pub(crate) struct Heading {
     pub(crate) client: ClientKey,
     pub(crate) fragment: Claim,
-    _claim: Claim,
+    pub(crate) claim: Claim,
     pub(crate) kind: Kind,
 }
 

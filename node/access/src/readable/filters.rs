@@ -29,6 +29,21 @@ pub fn overlap(one: &str, other: &str) -> bool {
     }
 }
 
+/// The filter that matches the topics of both, if they [`overlap`].
+#[must_use]
+pub fn intersection(one: &str, other: &str) -> Option<String> {
+    let (mut ones, mut others, mut levels) = (one.split('/'), other.split('/'), Vec::new());
+    loop {
+        match (ones.next(), others.next()) {
+            (Some("#"), level) => break levels.extend(level.into_iter().chain(others)),
+            (level, Some("#")) => break levels.extend(level.into_iter().chain(ones)),
+            (Some(a), Some(b)) => levels.push(if a == "+" { b } else { a }),
+            (None, _) | (_, None) => break,
+        }
+    }
+    overlap(one, other).then(|| levels.join("/"))
+}
+
 /// Whether a filter matches every topic of `personal`, for every name.
 pub(super) fn covers_others(filter: &str, personal: &str) -> bool {
     covers(filter, &personal.replace(NAME, "+"))

@@ -12,6 +12,8 @@ pub mod filters;
 #[cfg(test)]
 mod tests;
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
 use self::conditions::{Certainty, Conditions, Subject};
 use self::filters::{NAME, covers_others, reaches_others};
 use crate::client::Client;
@@ -96,6 +98,21 @@ impl Opening {
             && self.may_share >= other.may_share
             && self.except.iter().all(|it| other.except.contains(it))
     }
+}
+
+/// A hash of a policy's own rules for reading. Two nodes with the same one open the same topics.
+#[must_use]
+pub fn digest(policy: &Policy) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    format!("{:?} {}", policy.no_match, policy.trusts_claimed_names).hash(&mut hasher);
+    for source in &policy.sources {
+        match source {
+            Source::File(_, set) => set.hash_reading(&mut hasher),
+            Source::Builtin => "builtin".hash(&mut hasher),
+            Source::Remote(_) => "remote".hash(&mut hasher),
+        }
+    }
+    hasher.finish()
 }
 
 impl Survey {

@@ -110,3 +110,31 @@ fn a_rule_that_vehicles_may_have_makes_no_back_office_and_closes_nothing() {
     assert_eq!(car.vague, ["car/+/#"]);
     assert!(car.openings.iter().any(|it| it.filter == "car/+/#"));
 }
+
+#[test]
+fn two_filters_have_the_intersection_of_their_topics() {
+    for (one, other, both) in [
+        ("#", "a/+", Some("a/+")),
+        ("a/+/c", "+/b/#", Some("a/b/c")),
+        ("a/#", "+/#", Some("a/#")),
+        ("a/#", "a", Some("a")),
+        ("a/+", "a", None),
+        ("a/b", "a/c", None),
+    ] {
+        assert_eq!(filters::intersection(one, other).as_deref(), both);
+        assert_eq!(filters::intersection(other, one).as_deref(), both);
+    }
+}
+
+#[test]
+fn the_digest_follows_only_the_rules_for_reading() {
+    let of = |path: &str, rules: &str| {
+        let set = crate::file::parse(&format!("rules = [{rules}]")).unwrap();
+        digest(&Policy { sources: vec![Source::File(path.into(), set.into())], ..<_>::default() })
+    };
+    let reads = r#"{ permission = "allow", action = "subscribe", topic = "a/#" }"#;
+    let writes = r#"{ permission = "allow", action = "publish", topic = "b" }"#;
+    assert_eq!(of("one", reads), of("other", &format!("{writes},\n{reads}")));
+    assert_ne!(of("one", reads), of("one", &reads.replace("a/#", "a/+")));
+    assert_ne!(of("one", reads), digest(&Policy::default()));
+}

@@ -10,7 +10,8 @@ use verge_model::{Class, ClientKey, Millis, NodeKey, Now};
 use verge_mqtt_proto::TopicFilter;
 
 use super::Hub;
-use crate::leases::frame::{Change, LeaseFrame};
+use crate::leases::frame::{Change, LeaseFrame, Question};
+use crate::leases::sweep::Sweep;
 use crate::leases::{Elsewhere, Ends, Facts, Output, Screening};
 use crate::leaves::LeafFrame;
 use crate::mail::{HubAction, LeaseMail, ToShard};
@@ -28,7 +29,16 @@ pub(super) struct Leasing {
     untold: Vec<Change>,
     /// The version of the grants that it has followed.
     version: u64,
-    pub(super) due: Option<Millis>,
+    due: Option<Millis>,
+    /// At a leaf.
+    sweep: Sweep,
+}
+
+impl Leasing {
+    #[inline]
+    pub(super) fn poll_timeout(&self) -> Option<Millis> {
+        self.due.into_iter().chain(self.sweep.poll_timeout()).min()
+    }
 }
 
 struct Known<'a> {
@@ -85,6 +95,27 @@ impl Hub {
         }
     }
 
+    pub(super) fn ask_server(&mut self, server: NodeKey, question: Question) {
+        self.core
+            .send_leaf_frame(server, &LeafFrame::Lease(LeaseFrame::Question(question)).encode());
+    }
+
+    fn request_sweep(&mut self) {
+        if self.shared.is_confined() && self.shared.grants.enforces_leases() {
+            self.leasing.sweep.request();
+        }
+    }
+
+    /// Without a link there is nobody to take a session. The next link begins another sweep.
+    fn sweep(&mut self, now: Now) {
+        let server = self.core.servers().find(|it| self.core.is_linked(*it, LinkKind::Fast));
+        for client in self.leasing.sweep.step(&self.shared, now.mono) {
+            server
+                .into_iter()
+                .for_each(|it| self.mail_lease(client.clone(), LeaseMail::Narrowed(it)));
+        }
+    }
+
     fn take_verdict(&mut self, server: NodeKey, frame: LeaseFrame) {
         let (client, mail) = match frame {
             LeaseFrame::Refused(client, cause) => {
@@ -93,8 +124,20 @@ impl Hub {
             }
             LeaseFrame::Recalled(client) => (client, LeaseMail::Recalled(server)),
             LeaseFrame::Granted(_) => return self.core.repeat_registry_puts(server),
-            LeaseFrame::Presenting | LeaseFrame::Presented | LeaseFrame::Changes(_) => return,
+            LeaseFrame::Permissions(digest) => {
+                return self.shared.leases.servers.set(server, digest);
+            }
+            LeaseFrame::Answer(answer) => (answer.client.clone(), LeaseMail::Answer(answer.into())),
+            LeaseFrame::Probe { client, is_on } => (client, LeaseMail::Probe(is_on)),
+            LeaseFrame::Presenting
+            | LeaseFrame::Presented
+            | LeaseFrame::Changes(_)
+            | LeaseFrame::Question(_) => return,
         };
+        self.mail_lease(client, mail);
+    }
+
+    fn mail_lease(&mut self, client: ClientKey, mail: LeaseMail) {
         let shard = self.shard_of(&client);
         self.outputs.push_back(HubAction::Mail(shard, ToShard::Lease(Box::new(client), mail)));
     }
@@ -116,6 +159,10 @@ impl Hub {
     /// The fast link to a peer has begun or ended.
     pub(super) fn reset_lease_link(&mut self, peer: NodeKey, now: Now) {
         if !self.shared.leaves.is_server() {
+            self.shared.leases.servers.set(peer, None);
+            if self.core.servers().any(|it| it == peer) {
+                self.request_sweep();
+            }
             return;
         }
         let mut table = self.shared.leases.table();
@@ -167,6 +214,9 @@ impl Hub {
 
     /// The permissions have changed.
     pub(super) fn follow_rights(&mut self, now: Now) {
+        if !self.shared.leaves.is_server() {
+            return self.request_sweep();
+        }
         let mut table = self.shared.leases.table();
         table.set_time(now);
         table.follow_rights(&self.shared);
@@ -176,10 +226,10 @@ impl Hub {
     pub(super) fn end_lease_turn(&mut self, now: Now) {
         let version = self.shared.grants.version();
         let is_changed = std::mem::replace(&mut self.leasing.version, version) != version;
+        if is_changed {
+            self.follow_rights(now);
+        }
         if self.shared.leaves.is_server() {
-            if is_changed {
-                self.follow_rights(now);
-            }
             let (Self { core, shared, .. }, mut table) = (&*self, self.shared.leases.table());
             table.set_time(now);
             table.handle_timeout(&Known { core, shared }, shared);
@@ -194,6 +244,9 @@ impl Hub {
         }
         if self.leasing.due.is_some_and(|due| due <= now.mono) {
             self.tell_leases(now);
+        }
+        if self.leasing.sweep.poll_timeout().is_some_and(|due| due <= now.mono) {
+            self.sweep(now);
         }
     }
 

@@ -252,6 +252,7 @@ impl Hub {
         match mail {
             ToHub::Leases => {}
             ToHub::Policy => self.follow_rights(now),
+            ToHub::Question(server, question) => self.ask_server(server, *question),
             ToHub::Released(mail) => self.receive_released(mail, now),
             ToHub::Queues(mail) => {
                 self.with_components(now, |all, cx| all.queues.handle_mail(mail, cx))
@@ -438,7 +439,7 @@ impl Hub {
             .chain(self.directory.coverage.poll_timeout())
             .chain(self.own_sessions_due())
             .chain(self.change.due)
-            .chain(self.leasing.due)
+            .chain(self.leasing.poll_timeout())
             .chain(self.absences.poll_timeout())
             .chain(self.lending.as_ref().and_then(|lending| lending.poll_timeout()))
             .fold(own, Millis::min);

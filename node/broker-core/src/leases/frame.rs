@@ -16,6 +16,33 @@ pub(crate) enum LeaseFrame {
     Granted(ClientKey),
     /// The client is far away. The leaf is to give its session to the server before the lease ends.
     Recalled(ClientKey),
+    /// The digest of the server's permissions. `None`, as on a new link, if it withholds nothing.
+    Permissions(Option<u64>),
+    Question(Question),
+    Answer(Answer),
+    /// Start or stop checking whether a client's connection is alive.
+    Probe {
+        client: ClientKey,
+        is_on: bool,
+    },
+}
+
+/// Whether a server would send the messages for the subscriptions of a SUBSCRIBE.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Question {
+    pub(crate) ticket: u64,
+    pub(crate) client: ClientKey,
+    pub(crate) mountpoint: Box<str>,
+    /// For each subscription, the filters whose messages the leaf would deliver.
+    pub(crate) subscriptions: Vec<Vec<String>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Answer {
+    pub(crate) ticket: u64,
+    pub(crate) client: ClientKey,
+    /// For each subscription.
+    pub(crate) are_served: Vec<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

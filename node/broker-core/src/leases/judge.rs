@@ -8,6 +8,7 @@ use verge_mesh_proto::RegistryEntry;
 use verge_mesh_proto::grants::Violation;
 use verge_model::{ClientKey, Millis, NodeKey};
 
+use super::doubts::{Rival, blame};
 use super::frame::{Ask, Cause, LeaseFrame};
 use super::holders::{Identities, Identity, identities};
 use super::index::{Ends, Validity};
@@ -56,8 +57,7 @@ pub(super) struct Verdict {
     /// `Leased` or `Kept`, if it is granted.
     pub(super) standing: Standing,
     pub(super) refusal: Option<Cause>,
-    /// The leaf at which the client is connected.
-    rival: Option<NodeKey>,
+    rival: Option<Rival>,
     pub(super) reach: Reach,
     pub(super) identities: Identities,
 }
@@ -242,14 +242,15 @@ impl Table {
         identity: Identity,
         at: Option<Millis>,
         distance: Distance<'_>,
-    ) -> Option<NodeKey> {
+    ) -> Option<Rival> {
         let is_rival = |other: NodeKey, since: Option<Millis>| {
             since.zip(at).is_some_and(|(since, at)| since <= at)
                 && self.units.get(&other).is_some_and(|unit| unit.is_present())
                 && distance.is_far(other)
         };
         let mut holders = self.holders.of(identity);
-        holders.find(|(other, it)| is_rival(*other, it.connected_since)).map(|(other, _)| other)
+        let found = holders.find(|(other, it)| is_rival(*other, it.connected_since));
+        found.map(|(leaf, _)| Rival { leaf, identity })
     }
 
     /// A client has connected at a leaf. The leases of far ones will be recalled.
@@ -274,28 +275,35 @@ impl Table {
         &mut self,
         leaf: NodeKey,
         client: &ClientKey,
-        (cause, rival): (Cause, Option<NodeKey>),
+        (cause, rival): (Cause, Option<Rival>),
         is_offer: bool,
         shared: &NodeShared,
     ) -> bool {
         let (grants, name) = (&shared.grants, logged(client.name().unwrap_or(&client.client_id)));
-        let why = match (cause, rival) {
-            (Cause::Present, Some(rival)) => {
-                format!("which is connected at {}", grants.name(rival))
-            }
-            (Cause::Present | Cause::BackOffice, _) => {
-                "a back-office client whose session is not there".into()
-            }
-            (Cause::Rate, _) => "beyond its claims per minute".into(),
-            (Cause::Quota, _) => "beyond its number of leases".into(),
-        };
-        let is_confined = grants.confines(leaf);
-        if is_confined && is_offer {
-            grants.count_unleased(leaf, Violation::Claim);
-        } else if is_confined {
-            grants.refuses(leaf, Violation::Claim, format_args!("it claimed {name:?}, {why}"));
+        if !grants.confines(leaf) {
+            return false;
         }
-        let is_refused = is_confined && grants.enforces_leases();
+        let is_refused = grants.enforces_leases();
+        let why = match cause {
+            Cause::Present | Cause::BackOffice => "a back-office client whose session is not there",
+            Cause::Rate => "beyond its claims per minute",
+            Cause::Quota => "beyond its number of leases",
+        };
+        match rival {
+            _ if is_offer => grants.count_unleased(leaf, Violation::Claim),
+            Some(rival) if is_refused => {
+                grants.count_unleased(leaf, Violation::Claim);
+                self.doubt(rival, leaf, client);
+            }
+            Some(rival) => blame(leaf, client, rival.leaf, shared),
+            None => {
+                _ = grants.refuses(
+                    leaf,
+                    Violation::Claim,
+                    format_args!("it claimed {name:?}, {why}"),
+                )
+            }
+        }
         let frame = is_refused.then(|| LeaseFrame::Refused(client.clone(), cause));
         self.outputs.extend(frame.map(|frame| Output::Send(leaf, frame)));
         is_refused

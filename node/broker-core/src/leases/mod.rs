@@ -5,11 +5,15 @@
 //!   |--Presenting, Leases(all), Presented------->|  first on each link
 //!   |--Leases(Ask, Left, Release)--------------->|  before any other frame about that client
 //!   |<-Refused, Granted, Recalled----------------|  silence means granted
+//!   |<-Permissions, Probe------------------------|
+//!   |--Question--------------------------------->|  about a SUBSCRIBE, if the permissions differ
 //! ```
 //!
 //! Messages are routed as if there were no leases, and are judged when they leave for the leaf. So a server
 //! stores no lease, and a leaf that is off loses nothing.
 
+mod consent;
+mod doubts;
 pub(crate) mod frame;
 mod holders;
 pub(crate) mod holdings;
@@ -19,6 +23,7 @@ mod reading;
 mod review;
 mod rights;
 mod screen;
+pub(crate) mod sweep;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -48,6 +53,8 @@ use crate::shared::NodeShared;
 pub(crate) struct Leases {
     /// At a unit.
     pub(crate) holdings: Arc<Holdings>,
+    /// At a leaf.
+    pub(crate) servers: consent::Servers,
     /// At a server. A unit uses only its rights.
     table: Mutex<Table>,
 }
@@ -92,6 +99,24 @@ impl NodeShared {
     pub(crate) fn exceeds_lease(&self, asked: Subscription<'_>) -> bool {
         let rights = self.leases.table().rights.current(self);
         !rights.serves(asked, &rights::granted(self, self.node))
+    }
+
+    /// Whether this leaf's servers would withhold messages that the name of an absent client is permitted.
+    pub(crate) fn would_miss(&self, client: &ClientKey, filters: &[String]) -> bool {
+        let rights = self.leases.table().rights.current(self);
+        let own = rights::granted(self, self.node);
+        let mountpoint = holdings::mountpoint_of_session(client, filters);
+        let reach = rights.reach_of_session(client, &mountpoint, &own);
+        let is_missed = |parts: FilterParts<'_>| {
+            !rights.covers(&reach, &own, parts) && rights.may_miss(&reach, parts.filter, false)
+        };
+        reach.is_partial && filters.iter().map(|it| FilterParts::of(it)).any(is_missed)
+    }
+
+    /// The filters of a stored session that this node owns.
+    pub(crate) fn stored_filters(&self, client: &ClientKey) -> Vec<String> {
+        let entry = self.stored_entry(client).filter(|it| it.owner_node() == self.node);
+        entry.map(|it| it.subscriptions().into_keys().collect()).unwrap_or_default()
     }
 
     /// Whether this leaf must not take a session. Its servers say so too, but know only those of their region.

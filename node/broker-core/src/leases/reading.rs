@@ -186,7 +186,7 @@ impl Table {
 }
 
 /// Warnings, signs and intersections go to every unit in their area, with or without a subscriber.
-fn is_public(topic: &str, shared: &NodeShared) -> bool {
+pub(super) fn is_public(topic: &str, shared: &NodeShared) -> bool {
     let v2x = &shared.extensions.v2x;
     let subjects = [Subject::Warning, Subject::Sign, Subject::Map, Subject::Signal];
     v2x.reserves(topic) || v2x.reads(topic) && subjects.into_iter().any(|it| v2x.stores(topic, it))

@@ -86,6 +86,7 @@ impl Table {
             self.recall(leaf, shared);
             self.judge_again(leaf, facts, shared);
         }
+        self.settle_doubts(leaf, shared);
         let Some(unit) = self.units.get(&leaf) else { return };
         match unit.is_index_outdated || !unit.is_indexed_by(&rights) {
             true => self.reindex(leaf, shared),
@@ -215,6 +216,7 @@ impl Table {
         if is_changed && has_kept {
             self.schedule(leaf, PAUSE_MIN);
         }
+        self.tell_permissions(leaf, shared);
         self.admit_routes(leaf, shared);
         self.note_widened(leaf);
     }

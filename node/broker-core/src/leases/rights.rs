@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use verge_access::Policy;
-use verge_access::readable::filters::{covers, overlap};
-use verge_access::readable::{Basis, Opening, Readable, Survey};
+use verge_access::readable::filters::{covers, intersection, overlap};
+use verge_access::readable::{Basis, Opening, Readable, Survey, digest};
 use verge_mesh_proto::grants::confinement::Confinement;
 use verge_model::{ClientKey, NodeKey};
 use verge_things::Reserved;
@@ -47,6 +47,8 @@ pub(super) struct Rights {
     pub(super) common: Index,
     /// Those of its filters that are meant for one client each, by a value of its login.
     pub(super) vague: Vec<String>,
+    /// The same at two nodes that open the same topics.
+    pub(super) digest: u64,
 }
 
 /// What a lease for one client opens beyond the common filters.
@@ -95,7 +97,9 @@ impl Rights {
         for opening in anybody.openings {
             common.add(Entry::lasting(opening, false));
         }
-        Self { policy, survey, terms, things, common, vague: anybody.vague }
+        let of_things = things.as_ref().map_or(0, |it| 1 + u64::from(it.trusts_client_id));
+        let digest = digest(&policy) ^ of_things;
+        Self { policy, survey, terms, things, common, vague: anybody.vague, digest }
     }
 
     /// Whether only a thing's own lease opens a topic or filter.
@@ -199,10 +203,7 @@ impl Rights {
                 && opening.may_share >= shared
                 && *has_things >= is_of_things
         };
-        // Each node has its own system topics.
-        parts.is_local()
-            || filter.starts_with("$SYS/")
-            || granted.iter().any(|it| covers(it, filter))
+        is_always_covered(parts, granted)
             || self.common.covers(filter, shared, is_of_things)
             || reach.entries.iter().any(opens)
     }
@@ -224,6 +225,18 @@ impl Rights {
                 && !self.may_miss(&reach, filter.filter, has_own_rights)
     }
 
+    /// The filters whose messages a subscription gets under these permissions, without those that need no lease.
+    pub(super) fn delivered(&self, asked: Subscription<'_>, granted: &[String]) -> Vec<String> {
+        let Subscription { client, mountpoint, filter: parts, .. } = asked;
+        if is_always_covered(parts, granted) {
+            return Vec::new();
+        } else if !self.survey.filters_at_delivery || parts.shared {
+            return vec![parts.text.to_owned()];
+        }
+        let opened = self.survey.readable(&self.policy, &client.author(), mountpoint).openings;
+        opened.iter().filter_map(|it| intersection(&it.filter, parts.filter)).collect()
+    }
+
     /// Whether a built-in user has a password that no leaf with this grant is to know.
     pub(super) fn hides_user(&self, name: &str, granted: &[String]) -> bool {
         let client = ClientKey { principal: name.into(), client_id: "".into() };
@@ -232,6 +245,13 @@ impl Rights {
             && (self.things.iter().flat_map(|it| &it.backends).any(is_its)
                 || self.reach(&client, "", granted).back_office.is_some())
     }
+}
+
+/// Whether a subscription needs no lease. Each node has its own system topics.
+fn is_always_covered(parts: FilterParts<'_>, granted: &[String]) -> bool {
+    parts.is_local()
+        || parts.filter.starts_with("$SYS/")
+        || granted.iter().any(|it| covers(it, parts.filter))
 }
 
 fn all_covered(filters: &[String], granted: &[String]) -> bool {

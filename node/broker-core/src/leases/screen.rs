@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use verge_broker_types::report::logged;
 use verge_mesh_proto::RegistryEntry;
-use verge_mesh_proto::grants::Violation;
 use verge_mesh_proto::grants::confinement::{LogRow, Passage, Screen, Tenure};
 use verge_model::{ClientKey, NodeKey};
 
@@ -57,23 +55,19 @@ impl Screen for Screening {
         self.0.leases.table().tenure(leaf, client)
     }
 
-    fn guards_session(
+    fn guarded_owner(
         &self,
-        unit: NodeKey,
+        node: NodeKey,
         client: &ClientKey,
         entry: Option<RegistryEntry>,
-    ) -> bool {
+    ) -> Option<verge_model::Claim> {
         let shared = &*self.0;
-        let entry = entry.or_else(|| shared.stored_entry(client));
-        let Some(session) = entry.and_then(|it| Elsewhere::of(&it, unit)) else { return false };
+        let entry = entry.or_else(|| shared.stored_entry(client))?;
+        let session = Elsewhere::of(&entry, node)?;
         let mountpoint = &mountpoint_of_session(client, &session.filters);
-        let claim = Claim { leaf: unit, client, mountpoint, has_own_rights: false, at: None };
-        let (rights, name) = (shared.leases.table().rights.current(shared), client.name());
-        let name = logged(name.unwrap_or(&client.client_id));
-        let what =
-            format_args!("it claimed {name:?}, a back-office client whose session is not there");
-        must_stay(&claim, &session, &rights, shared)
-            && shared.grants.refuses(unit, Violation::Claim, what)
+        let claim = Claim { leaf: node, client, mountpoint, has_own_rights: false, at: None };
+        let rights = shared.leases.table().rights.current(shared);
+        must_stay(&claim, &session, &rights, shared).then(|| entry.owner_claim())
     }
 
     fn withholds_user(&self, leaf: NodeKey, name: &str) -> bool {

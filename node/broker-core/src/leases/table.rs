@@ -74,6 +74,7 @@ impl Table {
     pub(crate) fn handle_link(&mut self, leaf: NodeKey, is_up: bool) {
         let (unit, now) = (self.units.entry(leaf).or_default(), self.now.mono);
         unit.clock.set_running(is_up, now);
+        unit.told_digest = None;
         unit.phase = Phase::Absent(match unit.phase {
             Phase::Present => Some(now),
             Phase::Absent(since) | Phase::Presenting { absent_since: since, .. } => since,
@@ -105,6 +106,7 @@ impl Table {
                 if unit.rights.is_none() {
                     self.reindex(leaf, shared);
                 }
+                self.tell_permissions(leaf, shared);
             }
             LeaseFrame::Presented => self.end_presentation(leaf, facts, shared),
             LeaseFrame::Changes(changes) => {
@@ -118,7 +120,13 @@ impl Table {
                     }
                 }
             }
-            LeaseFrame::Refused(..) | LeaseFrame::Granted(_) | LeaseFrame::Recalled(_) => {}
+            LeaseFrame::Question(question) => self.answer(leaf, question, shared),
+            LeaseFrame::Refused(..)
+            | LeaseFrame::Granted(_)
+            | LeaseFrame::Recalled(_)
+            | LeaseFrame::Permissions(_)
+            | LeaseFrame::Answer(_)
+            | LeaseFrame::Probe { .. } => {}
         }
     }
 

@@ -242,7 +242,6 @@ fn security_a_vehicle_that_is_connected_far_away_cannot_be_claimed_under_any_cli
         assert_eq!(server.connect("far", claimed.clone()), Some(Cause::Present));
         assert_eq!(server.table.tenure(key("far"), &claimed), Tenure::Pending);
     }
-    assert!(server.offenders().contains(r#"far: it claimed "7", which is connected at a"#));
     let waiting = server.append("car/7/cmd", None);
     assert_eq!(server.pass("far", &waiting), Wait);
     server.wait(Duration::from_secs(40));
@@ -459,4 +458,57 @@ fn security_far_units_are_no_neighbours_under_enforcement() {
         ["near", "far"].map(|it| server.shared.grants.may_pair(key("a"), key(it)))
     };
     assert_eq!([may_pair(true), may_pair(false)], [[true, false], [true, true]]);
+}
+
+#[test]
+fn a_far_claim_raises_the_alarm_only_if_the_connection_outlasts_a_probe() {
+    let mut server = Server::new(|_| {});
+    let probe =
+        |name, is_on| Output::Send(key("a"), LeaseFrame::Probe { client: client(name), is_on });
+    for name in ["7", "8"] {
+        assert_eq!(server.connect("a", client(name)), None);
+        let ask = Ask {
+            client: client(name),
+            mountpoint: "".into(),
+            is_connected: true,
+            has_own_rights: false,
+        };
+        server.say("far", LeaseFrame::Changes(vec![Change::Ask(ask); 2]));
+        assert_eq!(
+            server.table.take_outputs().iter().filter(|it| **it == probe(name, true)).count(),
+            1
+        );
+    }
+    server.leave("a", "7");
+    server.wait(doubts::PROBE_TIME - Duration::from_secs(5));
+    assert_eq!(server.offenders(), "");
+    server.wait(Duration::from_secs(10));
+    assert_eq!(server.offenders(), r#"far: it claimed "8", which is connected at a"#);
+    assert!(server.table.take_outputs().contains(&probe("8", false)));
+}
+
+#[test]
+fn a_server_tells_its_permissions_when_they_change_and_answers_by_them() {
+    let mut server = Server::new(|_| {});
+    let told = |server: &mut Server| {
+        let frames = server.table.take_outputs().into_iter().filter_map(|output| {
+            let Output::Send(leaf, frame) = output else { return None };
+            (leaf == key("a")).then_some(frame)
+        });
+        Vec::from_iter(frames)
+    };
+    assert!(matches!(told(&mut server)[..], [LeaseFrame::Permissions(Some(_))]));
+    server.permit(ACL);
+    assert_eq!(told(&mut server), []);
+    let subscriptions = [&["car/7/a", "news/+"][..], &["car/7/a", "car/8/a"], &["$share/g/news/#"]];
+    let subscriptions =
+        subscriptions.map(|it| it.iter().map(|it| (*it).to_owned()).collect()).into();
+    let question =
+        frame::Question { ticket: 1, client: client("7"), mountpoint: "".into(), subscriptions };
+    server.say("a", LeaseFrame::Question(question));
+    let answer =
+        frame::Answer { ticket: 1, client: client("7"), are_served: vec![true, false, false] };
+    assert_eq!(told(&mut server), [LeaseFrame::Answer(answer)]);
+    server.permit(r#"rules = [{ permission = "allow", action = "all", topics = "all" }]"#);
+    assert_eq!(told(&mut server), [LeaseFrame::Permissions(None)]);
 }

@@ -7,8 +7,9 @@ use std::time::Duration;
 use verge_access::readable::{Basis, Opening};
 use verge_model::{ClientKey, Millis, UnixMillis};
 
+use super::doubts::Doubt;
 use super::frame::Cause;
-use super::holders::Identities;
+use super::holders::{Identities, Identity};
 use super::index::{Ends, Entry, Index, Validity};
 use super::rights::{BackOffice, Reach, Rights};
 
@@ -45,6 +46,10 @@ pub(super) struct Unit {
     pub(super) has_missed: bool,
     /// Up to where other members have been given the messages of groups that it may not join.
     pub(super) reassigned: Ends,
+    /// What it was told of this server's permissions on its link.
+    pub(super) told_digest: Option<u64>,
+    /// Its connections that keep a client out of another leaf.
+    pub(super) doubts: BTreeMap<Identity, Doubt>,
 }
 
 /// How far the leaf has named its clients on its link.

@@ -265,6 +265,7 @@ impl Shard {
                 Timer::Aged(no) => self.aged_timeout(no, now),
                 Timer::Offer(no) => self.offer_timeout(no, now),
                 Timer::Rival(conn) => self.conflict_timeout(conn, now),
+                Timer::Consent(conn) => super::access::consent::handle_timeout(self, conn, now),
                 Timer::Trail(no) => self.give_up_trail(no, now),
                 Timer::Drain => self.drain_timeout(now),
                 Timer::Fill => self.fill_timeout(now),

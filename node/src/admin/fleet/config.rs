@@ -138,7 +138,7 @@ pub(super) async fn change_config(
         .extend(outdated.map(|it| format!("{} is older than a list that stays in force", it.key)));
     let confined = revision.edits.iter().filter(|_| fleet.grants().enforces_leases());
     outcome.warnings.extend(confined.filter(|it| sets_permissions_of_units(it, fleet.grants())).map(
-        |it| format!("{} is not set for regional nodes, which send a unit only what their own permissions allow", it.key),
+        |it| format!("{} is not set for regional nodes, whose permissions limit what clients at a unit may subscribe to", it.key),
     ));
     if change.dry_run {
         return Ok((Extension("dry run".to_owned().into()), Json(outcome)));

@@ -8,6 +8,7 @@ use verge_mesh_proto::grants::confinement::{CONFINEMENT_KEY, Confinement};
 use verge_model::Role;
 use verge_service::admin::page::ApiError;
 
+use super::conflict;
 use crate::admin::settings::{Changed, Outcome, changed, invalid};
 use crate::admin::{Admin, Body, Shared};
 
@@ -41,6 +42,9 @@ pub(super) struct ConfinementFields {
     back_office: Option<Vec<String>>,
     /// Their roles.
     back_office_roles: Option<Vec<String>>,
+    /// In a request: begin to enforce although the alarm `grant` names a unit.
+    #[serde(default, skip_serializing)]
+    force: bool,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -62,6 +66,7 @@ pub(super) async fn show_confinement(State(admin): Shared) -> Json<ConfinementVi
         roaming_distance_m: Some(terms.roaming_distance_m),
         back_office: Some(terms.back_office),
         back_office_roles: Some(terms.back_office_roles),
+        force: false,
     };
     Json(ConfinementView { confinement, gaps: gaps(&admin) })
 }
@@ -73,7 +78,18 @@ pub(super) async fn set_confinement(
     State(admin): Shared,
     Body(fields): Body<ConfinementFields>,
 ) -> Changed {
-    let terms = fields.change(Confinement::clone(&admin.shared.grants.confinement()))?;
+    let (before, force) = (admin.shared.grants.confinement(), fields.force);
+    let terms = fields.change(Confinement::clone(&before))?;
+    if terms.is_enforced && !before.is_enforced && !force {
+        let nodes = admin.fleet_nodes().await?.into_iter();
+        let mut alarms = nodes.filter_map(|it| it.status).flat_map(|it| it.alarms);
+        if let Some(alarm) = alarms.find(|it| it.alarm == "grant") {
+            return Err(conflict(format!(
+                "clients may lose messages while the alarm grant is raised: {}; force overrides this",
+                alarm.message
+            )));
+        }
+    }
     admin.issue(vec![(CONFINEMENT_KEY.to_owned(), Some(terms.encode()))]).await?;
     let warning = (terms.is_enforced && !admin.shared.grants.is_enforced())
         .then(|| GRANTS_COUNTED.to_owned());

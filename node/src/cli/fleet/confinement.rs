@@ -44,6 +44,9 @@ struct Fields {
     /// Role of such clients; repeatable; '' for none
     #[arg(long = "back-office-role", value_name = "ROLE")]
     back_office_roles: Option<Vec<String>>,
+    /// Begin to enforce although the alarm `grant` names a unit
+    #[arg(long, requires = "mode")]
+    force: bool,
 }
 
 pub(super) fn run(args: &CtlArgs, options: &ConfinementArgs) -> Result<Shown, Failure> {

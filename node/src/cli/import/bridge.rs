@@ -3,6 +3,7 @@
 //! Outgoing topics become rules, one for each run of topics with the same prefixes.
 
 use toml::{Table, toml};
+use verge_access::readable::filters::overlap;
 
 use super::file::Line;
 use super::report::Report;
@@ -145,18 +146,6 @@ impl Bridge {
             }
         }
         bridges.push(self.keys);
-    }
-}
-
-/// Whether some topic matches both filters.
-fn overlap(one: &str, other: &str) -> bool {
-    let (mut one, mut other) = (one.split('/'), other.split('/'));
-    loop {
-        match (one.next(), other.next()) {
-            (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
-            (Some(a), Some(b)) if a == b || a == "+" || b == "+" => {}
-            _ => return false,
-        }
     }
 }
 

@@ -55,6 +55,8 @@ pub(in crate::shard) struct Guard {
     pub(super) seat: Option<Seat>,
     /// At a unit, its part in the lease for its client.
     pub(super) lease: Option<Box<crate::leases::holdings::Hold>>,
+    /// At a leaf, what a server says of its last SUBSCRIBE.
+    pub(super) consent: Option<Box<super::consent::Consent>>,
     /// The shard authenticated the client against `auth.users_file`.
     pub(super) is_file_user: bool,
     /// The client is not read until a back end answers.

@@ -23,6 +23,7 @@ pub(super) mod applicant;
 pub(super) mod authenticate;
 pub(super) mod authorize;
 pub mod capabilities;
+pub(super) mod consent;
 mod enforce;
 pub(super) mod guard;
 pub(super) mod leases;

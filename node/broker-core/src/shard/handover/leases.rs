@@ -5,9 +5,11 @@ use verge_model::{ClientKey, NodeKey, Now};
 
 use crate::leases::frame::Cause;
 use crate::ledger::Settled;
-use crate::mail::LeaseMail;
+use crate::mail::{LeaseMail, ShardAction, ToHub};
 use crate::places::Target;
 use crate::shard::access::authorize::logged;
+use crate::shard::access::consent;
+use crate::shard::access::leases::has_unserved_subscription;
 use crate::shard::api::ConnId;
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::{Lookup, Shard};
@@ -15,7 +17,23 @@ use crate::shard::{Lookup, Shard};
 pub(in crate::shard) fn take(shard: &mut Shard, client: &ClientKey, mail: LeaseMail, now: Now) {
     match mail {
         LeaseMail::Refused(cause) => refuse(shard, client, cause, now),
-        LeaseMail::Recalled(server) => recall(shard, client, server, now),
+        LeaseMail::Recalled(server) => recall(shard, client, server, Cause::Present, now),
+        LeaseMail::Narrowed(server) if has_unserved_subscription(shard, client) => {
+            recall(shard, client, server, Cause::BackOffice, now);
+            // The offer may fail.
+            shard.turn.outputs.push_back(ShardAction::Hub(ToHub::Policy));
+        }
+        LeaseMail::Answer(answer) => consent::take_answer(shard, &answer),
+        LeaseMail::Narrowed(_) | LeaseMail::Probe(_) => {}
+    }
+}
+
+impl Shard {
+    /// The connection that has a client's session.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn connection_of(&self, client: &ClientKey) -> Option<ConnId> {
+        self.sessions.get(&self.open_of(client)?)?.conn
     }
 }
 
@@ -75,10 +93,10 @@ fn close(shard: &mut Shard, id: ConnId, cause: Cause, now: Now) {
 }
 
 /// Offers the client's session to a server, where it gets its messages without a lease.
-fn recall(shard: &mut Shard, client: &ClientKey, server: NodeKey, now: Now) {
+fn recall(shard: &mut Shard, client: &ClientKey, server: NodeKey, cause: Cause, now: Now) {
     let Some(no) = shard.found(client, now) else { return };
     if let Some(conn) = shard.sessions.get(&no).and_then(|session| session.conn) {
-        close(shard, conn, Cause::Present, now);
+        close(shard, conn, cause, now);
     }
     let is_movable =
         shard.sessions.get(&no).is_some_and(|it| it.is_durable() && it.pending.is_none());

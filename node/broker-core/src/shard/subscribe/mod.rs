@@ -41,6 +41,7 @@ use std::num::NonZeroU32;
 use crate::extension::counts::Counted;
 use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts, NEAR_PREFIX};
 use crate::shard::Shard;
+use crate::shard::access::consent;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
 use crate::shard::connection::reason_strings;
 use crate::shard::connection::streams::api::Via;
@@ -104,6 +105,9 @@ impl Shard {
             && let Some(is_consumed) = self.screen_subscribe(via.conn, subscribe, now)
         {
             return is_consumed;
+        }
+        if self.shared.is_confined() && consent::awaits(self, via.conn, subscribe, now) {
+            return false;
         }
         let Subscribe { packet_id, subscription_id, filters, .. } = *subscribe;
         let answer = Answer { subscription_id, subscribes: true, ..Answer::to(via, packet_id) };
@@ -214,7 +218,7 @@ impl Shard {
         if v2x.is_on() && v2x.reserves(FilterParts::of(filter.as_str()).filter) {
             return (ReasonCode::NotAuthorized, None);
         }
-        if self.authz.is_active()
+        if (self.authz.is_active() || self.shared.is_confined())
             && !self.grants_subscription(via.conn, &filter, request.options.qos)
         {
             return (ReasonCode::NotAuthorized, None);

@@ -56,6 +56,8 @@ pub(in crate::shard) enum Timer {
     Tenants,
     /// Workers may have room, or be overdue.
     Workers,
+    /// A SUBSCRIBE has waited for a server.
+    Consent(ConnId),
 }
 
 /// Timers that are set. Whoever may cancel or move one remembers its deadline.
