@@ -252,7 +252,7 @@ impl Node {
         }
         let exporter =
             Exporter::open(&config, "verge", &shared.spans).map_err(StartError::Access)?;
-        let rules = Rules::open(&config, Arc::clone(&shared), &stored_settings);
+        let rules = Rules::open_with(&config, Arc::clone(&shared), &stored_settings);
         let rules = Arc::new(rules.map_err(StartError::Access)?);
         rules.restore_windows(&*store);
         if let Err(error) = Runs::begin(&*store, rand::random()) {
@@ -371,6 +371,7 @@ impl Node {
             mesh,
             Some(config.mesh.clone()),
             security.sinks(&rules, &functions, (Arc::clone(&fleet), Arc::clone(&files))),
+            &config.added.uplink,
         )?;
         let mesh_addr = links.as_ref().map(Links::local_addr);
         threads.mesh = Some(thread);
@@ -450,6 +451,7 @@ impl Node {
             )?;
         }
         let outbox = Outbox { store: Arc::clone(&store), writer: writer.clone() };
+        rules.reach_others_by(mailboxes.hub.clone());
         rules.start(access_runtime.handle(), &outbox, &mailboxes.shards);
         let started = functions.start(mailboxes.shards[0].clone());
         started.map_err(|error| StartError::Access(format!("no thread for functions: {error}")))?;

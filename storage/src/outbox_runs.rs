@@ -83,6 +83,8 @@ impl Runs {
         for log in store.logs()? {
             let LogKey::Outbox { stream } = log else { continue };
             let LogBounds { first, next } = store.log_bounds(log)?;
+            let sent = crate::internal::sent_rows::SentRows::load(store, stream)?;
+            let first = sent.first().map_or(first, |kept| kept.min(first));
             let mut runs = before.of(stream).to_vec();
             runs.retain(|run| run.first < next);
             runs.drain(..runs.partition_point(|run| run.first <= first).saturating_sub(1));

@@ -167,6 +167,8 @@ pub enum ToHub {
     Locate(verge_model::Point),
     /// About changes of the Keep Alive.
     KeepAlive(KeepAliveMail),
+    /// A frame for the webhooks of another node, which need not be linked.
+    Webhooks(NodeKey, Vec<u8>),
     /// A question of another thread.
     Inspect(Box<dyn FnOnce(&Hub) + Send>),
 }
@@ -201,6 +203,8 @@ pub enum HubAction {
     Released(HubOutput),
     /// Put mail into a shard's mailbox.
     Mail(ShardIndex, ToShard),
+    /// Give this node's webhooks a frame of another's.
+    Webhooks(NodeKey, bytes::Bytes),
     /// An indirect bulk link is established or has ended. A driver sees direct ones by itself.
     IndirectLink {
         /// Its far end.

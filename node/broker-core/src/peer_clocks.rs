@@ -71,10 +71,14 @@ impl PeerClocks {
 
     /// A time of this node by the median clock, on which all nodes agree. `None` if it knows no other.
     pub(crate) fn common(&self, time: UnixMillis) -> Option<UnixMillis> {
-        let offset = Some(self.median())
-            .filter(|it| u128::from(it.unsigned_abs()) > HLC_AHEAD_MAX.as_millis());
-        (!self.clocks.read().is_empty())
-            .then(|| UnixMillis(time.0.saturating_add_signed(offset.unwrap_or(0))))
+        let offset = self.common_offset();
+        (!self.clocks.read().is_empty()).then(|| UnixMillis(time.0.saturating_add_signed(offset)))
+    }
+
+    /// By how many milliseconds that clock is ahead of this node's, unless they agree.
+    pub(crate) fn common_offset(&self) -> i64 {
+        let is_apart = |it: &i64| u128::from(it.unsigned_abs()) > HLC_AHEAD_MAX.as_millis();
+        Some(self.median()).filter(is_apart).unwrap_or(0)
     }
 
     fn median(&self) -> i64 {

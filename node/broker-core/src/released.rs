@@ -126,7 +126,7 @@ impl Hub {
                 HubAction::Mail(to, mail) => {
                     HubOutput::Mail { to, mail: self.shared.relay.to_shard(to, mail) }
                 }
-                HubAction::IndirectLink { .. } => continue,
+                HubAction::IndirectLink { .. } | HubAction::Webhooks(..) => continue,
             });
         }
     }

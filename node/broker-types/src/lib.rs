@@ -15,6 +15,8 @@ pub mod options;
 pub mod queue;
 pub mod report;
 pub mod rewrite;
+#[doc(hidden)]
+pub mod row_marks;
 pub mod rules;
 pub mod scope;
 pub mod session_rule;

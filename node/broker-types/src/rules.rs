@@ -34,6 +34,7 @@ impl<'a> RowSource<'a> {
     /// Reads the `client_id` of a row's record: `RULE`, or `RULE TRACEPARENT`.
     #[must_use]
     pub fn parse(text: &'a str) -> Self {
+        let text = crate::row_marks::RowMarks::strip(text);
         let (rule, trace) = text.split_once(' ').unwrap_or((text, ""));
         Self { rule, trace: TraceParent::parse(trace) }
     }

@@ -142,6 +142,7 @@ impl App {
         let store = Arc::new(store);
         let (stop_tasks, tasks_stopped) = watch::channel(false);
         let disk_watch = tokio::spawn(look_after(Arc::downgrade(&store), tasks_stopped.clone()));
+        let (table_settings, by_table) = watch::channel(config.added.lake.clone());
         let (lake_settings, settings) = watch::channel(config.lake.clone());
         let (crl, crl_reader) = watch::channel(crl_file(&config));
         let prover = trust.prover();
@@ -153,6 +154,7 @@ impl App {
             started_with,
             links: links.clone(),
             lake: lake_settings,
+            tables: table_settings,
             crl,
             guard,
         };
@@ -176,7 +178,7 @@ impl App {
             Keeper::open(node_id.to_string(), (sink.tables(), held.clone()), status.subscribe());
         let keeper = keeper.await.map_err(|e| format!("lake '{lake}': leases: {e}"))?;
         let mut replayers = Replayers::default();
-        let sinks = Sinks::start(&config.sinks, (&sink, &spans), (&held, &mut replayers), clock)?;
+        let sinks = Sinks::start(&config, (&sink, &spans), (&held, &mut replayers), clock)?;
         let (respond, responses) = mpsc::channel(ADMIN_RESPONSES_MAX);
         let (remote, inbox) =
             Remote::new(&config, Box::new(move |to, frame| drop(respond.try_send((to, frame)))));
@@ -200,7 +202,7 @@ impl App {
         let (followed, sink) = (sink.tables(), commit::spawn(sink));
         let keeper = tokio::spawn(keeper.run(tasks_stopped.clone()));
         let upkeep = Upkeep::new(tables, Arc::clone(&sink.counters), tasks_stopped);
-        let upkeep = tokio::spawn(upkeep.run(settings.clone()));
+        let upkeep = tokio::spawn(upkeep.with_tables(by_table).run(settings.clone()));
         let receiver = receiver_config(&config.lake);
         let uplinks = Uplinks::new(member, receiver, sink, clock, node, status)
             .following(settings)
@@ -287,7 +289,7 @@ impl App {
 /// Starts the Kafka sources. Their tasks join `consumers`.
 #[allow(unused_variables, reason = "only Kafka sources need most of them")]
 fn start_sources(
-    config: &Config,
+    config: &Configuration,
     lake: &DeltaSink,
     inputs: (&mut Replayers, &watch::Receiver<bool>),
     consumers: &mut JoinSet<()>,
@@ -296,7 +298,7 @@ fn start_sources(
     let views = crate::sources::Sources::start(config, lake, inputs, consumers)
         .map(|it| Some(Arc::new(it) as Arc<dyn SourceViews>));
     #[cfg(not(feature = "kafka"))]
-    let views = config.sources.first().map_or(Ok(None), |_| {
+    let views = config.config.sources.first().map_or(Ok(None), |_| {
         Err(format!("sources: {}", verge_model::feature::MissingFeature::new("kafka")))
     });
     views

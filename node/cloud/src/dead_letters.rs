@@ -1,6 +1,6 @@
 //! The rows that a sink or a source has given up, in the lake's table `dead_letters`, each once.
 //!
-//! The table only grows. A letter that was replayed or discarded gets a row in `dead_letters_settled`.
+//! No row of it changes. A letter that was replayed or discarded gets a row in `dead_letters_settled`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -129,6 +129,47 @@ async fn try_store(lake: &mut DeltaSink, letters: &[Letter]) -> Result<(), Lette
     Ok(lake.try_append(DEAD_LETTERS, &logs).await?)
 }
 
+/// The last letter of each log of a sink, by `NODE/LOG`.
+pub(crate) async fn last_of_logs(
+    lake: &DeltaSink,
+    to: &str,
+) -> Result<BTreeMap<String, u64>, LettersError> {
+    if !has_table(lake, DEAD_LETTERS).await? {
+        return Ok(BTreeMap::new());
+    }
+    let sql = format!(
+        "SELECT max(seq), arrow_cast(concat(origin, '/', log_id), 'Utf8View') FROM {DEAD_LETTERS} \
+         WHERE topic = '{to}' GROUP BY origin, log_id"
+    );
+    let batches = ask(lake, &sql).await?;
+    let logs = batches.iter().filter_map(|it| it.column(1).as_string_view_opt()).flatten();
+    Ok(logs.map(|it| it.unwrap_or_default().to_owned()).zip(numbers(&batches)).collect())
+}
+
+/// The letters of a log after a row, which must not be written. A store that has lost the rows up to
+/// `acknowledged` has also lost those of them that were replayed, so these are left out.
+pub(crate) async fn beyond(
+    lake: &DeltaSink,
+    (to, origin, log_id): (&str, &NodeId, u64),
+    after: u64,
+    acknowledged: u64,
+) -> Result<BTreeSet<u64>, LettersError> {
+    let of_log = format!(
+        "topic = '{to}' AND origin = '{origin}' AND log_id = '{log_id:016x}' AND seq > {after}"
+    );
+    let mut sql = format!("SELECT seq FROM {DEAD_LETTERS} WHERE {of_log}");
+    if after < acknowledged && has_table(lake, SETTLED).await? {
+        sql += &format!(
+            " EXCEPT SELECT seq FROM {SETTLED} WHERE {of_log} AND seq <= {acknowledged} AND arrow_cast(payload, 'Utf8') = 'replayed'"
+        );
+    }
+    Ok(numbers(&ask(lake, &sql).await?).collect())
+}
+
+async fn has_table(lake: &DeltaSink, name: &str) -> Result<bool, QueryError> {
+    Ok(lake.tables().lake().tables().await?.iter().any(|table| table == name))
+}
+
 /// Notes that letters were `replayed` or `discarded`.
 pub(crate) async fn settle(
     lake: &DeltaSink,
@@ -145,13 +186,11 @@ pub(crate) async fn open(
     Choice { to, ids }: &Choice,
     (offset, limit): (usize, usize),
 ) -> Result<(Vec<Letter>, u64), LettersError> {
-    let tables = lake.tables().lake().tables().await.map_err(QueryError::from)?;
-    let has = |name: &str| tables.iter().any(|table| table == name);
-    if !has(DEAD_LETTERS) || ids.as_ref().is_some_and(Vec::is_empty) {
+    if !has_table(lake, DEAD_LETTERS).await? || ids.as_ref().is_some_and(Vec::is_empty) {
         return Ok((Vec::new(), 0));
     }
     let mut from = format!("FROM {DEAD_LETTERS} d");
-    if has(SETTLED) {
+    if has_table(lake, SETTLED).await? {
         from += &format!(
             " LEFT ANTI JOIN {SETTLED} s ON d.topic = s.topic AND d.origin = s.origin AND d.log_id = s.log_id AND d.seq = s.seq"
         );

@@ -4,17 +4,18 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `process/NAME` | a number that changes every second, and the leases that the process can hold |
+//! | `process/NAME` | a number that changes every second, the leases that the process can hold, and those at whose work it fails |
 //! | `owner/LEASE/EPOCH` | the name of its holder; created only if absent, and the highest counts |
 //!
 //! A lease only keeps processes from competing. The fence is the progress that each store commits with
 //! the rows: a write that does not continue it fails, whoever believes that it holds the lease.
 
 mod decide;
+mod fitness;
 mod gate;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
@@ -23,9 +24,11 @@ use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use verge_lake::tables::Tables;
+use verge_runtime::clock::instant;
 use verge_service::admin::metrics::family;
 
 use self::decide::{Beat, Decider, Owner, Step};
+use self::fitness::{Fitness, Health};
 pub(crate) use self::gate::Gate;
 use crate::status::Status;
 
@@ -43,7 +46,13 @@ const EPOCHS_KEPT: u64 = 16;
 
 /// Whether this process holds each lease.
 #[derive(Clone, Default)]
-pub(crate) struct Held(Arc<BTreeMap<String, watch::Sender<bool>>>);
+pub(crate) struct Held(Arc<BTreeMap<String, Lease>>);
+
+#[derive(Default)]
+struct Lease {
+    is_held: watch::Sender<bool>,
+    health: Arc<Mutex<Health>>,
+}
 
 /// Takes, keeps and gives up this process's leases.
 pub(crate) struct Keeper {
@@ -64,18 +73,28 @@ pub(crate) fn of_sink(name: &str) -> String {
 
 impl Held {
     pub(crate) fn new(leases: impl Iterator<Item = String>) -> Self {
-        Self(Arc::new(leases.map(|lease| (lease, watch::Sender::new(false))).collect()))
+        Self(Arc::new(leases.map(|lease| (lease, Lease::default())).collect()))
     }
 
     /// The gate of a lease. That of an unknown one is always open.
     pub(crate) fn gate(&self, lease: &str) -> Gate {
-        Gate::new(
-            self.0.get(lease).map_or_else(|| watch::channel(true).1, watch::Sender::subscribe),
-        )
+        match self.0.get(lease) {
+            Some(Lease { is_held, health }) => Gate::new(is_held.subscribe(), Arc::clone(health)),
+            None => Gate::new(watch::channel(true).1, Arc::default()),
+        }
     }
 
     pub(crate) fn holds(&self, lease: &str) -> bool {
-        self.0.get(lease).is_none_or(|held| *held.borrow())
+        self.0.get(lease).is_none_or(|it| *it.is_held.borrow())
+    }
+
+    /// The leases for which this process is not fit.
+    fn unfit(&self) -> BTreeMap<String, Fitness> {
+        let all = self.0.iter().map(|(name, Lease { is_held, health })| {
+            let health = health.lock().unwrap_or_else(PoisonError::into_inner);
+            (name.clone(), health.fitness(*is_held.borrow(), instant()))
+        });
+        all.filter(|(_, fitness)| *fitness != Fitness::Fit).collect()
     }
 
     pub(crate) fn metrics(&self) -> String {
@@ -126,20 +145,6 @@ impl Keeper {
 
     async fn round(&mut self) -> Result<(), Error> {
         let beats = self.read().await?;
-        let leases: BTreeSet<String> = self.held.0.keys().cloned().collect();
-        let is_known = beats.get(&self.name).is_some_and(|own| own.leases == leases);
-        self.is_alone = is_known && beats.len() == 1;
-        if !self.is_alone {
-            let beat = serde_json::json!(Beat { number: rand::random(), leases: leases.clone() });
-            self.store.put(&process(&self.name), beat.to_string().into()).await?;
-        }
-        for dead in self.decider.observe(beats) {
-            tracing::warn!(
-                process = dead,
-                "a process of the cloud tier no longer renews its leases"
-            );
-            ignoring_absence(self.store.delete(&process(&dead)).await)?;
-        }
         let up: BTreeSet<String> = {
             let status = self.status.borrow();
             status
@@ -149,6 +154,26 @@ impl Keeper {
                 .map(|it| it.node_id.clone())
                 .collect()
         };
+        let unfit = self.held.unfit();
+        let is_outdone = |lease: &&String| {
+            unfit.get(*lease).is_some_and(|own| self.decider.has_fitter(lease, *own, &up))
+        };
+        let leases = BTreeSet::from_iter(self.held.0.keys().filter(|it| !is_outdone(it)).cloned());
+        self.held.0.keys().filter(is_outdone).for_each(|lease| self.set(lease, false));
+        let is_known = beats.get(&self.name).is_some_and(|own| own.leases == leases);
+        self.is_alone = is_known && beats.len() == 1;
+        if !self.is_alone {
+            let beat =
+                serde_json::json!(Beat { number: rand::random(), leases: leases.clone(), unfit });
+            self.store.put(&process(&self.name), beat.to_string().into()).await?;
+        }
+        for dead in self.decider.observe(beats) {
+            tracing::warn!(
+                process = dead,
+                "a process of the cloud tier no longer renews its leases"
+            );
+            ignoring_absence(self.store.delete(&process(&dead)).await)?;
+        }
         for lease in &leases {
             let owner = self.owners.get(lease);
             match self.decider.step((lease, self.held.holds(lease)), owner, &up) {
@@ -211,7 +236,9 @@ impl Keeper {
     }
 
     fn set(&self, lease: &str, works: bool) {
-        let Some(held) = self.held.0.get(lease).filter(|held| *held.borrow() != works) else {
+        let Some(held) =
+            self.held.0.get(lease).map(|it| &it.is_held).filter(|held| *held.borrow() != works)
+        else {
             return;
         };
         if works {

@@ -17,6 +17,8 @@ pub mod app;
 pub mod backup;
 pub mod cli;
 mod dead_letters;
+#[doc(hidden)]
+pub mod erase;
 mod fleet;
 mod leases;
 pub mod member;

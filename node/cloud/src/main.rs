@@ -15,10 +15,11 @@ use tokio::sync::watch;
 use verge_cloud::app::App;
 use verge_cloud::backup::{self, BackupCommand};
 use verge_cloud::cli::{Cli, Command, FEATURES, QueryArgs, RunArgs, default_lake};
+use verge_cloud::erase::EraseArgs;
 use verge_cloud::reload::Reloader;
 use verge_cloud::sinks;
 #[cfg(feature = "kafka")]
-use verge_cloud::sources::check as check_source;
+use verge_cloud::sources::check_with as check_source;
 use verge_config::internal::Configuration;
 use verge_lake::delta::DeltaSink;
 use verge_lake::lake::Lake;
@@ -56,6 +57,7 @@ struct CheckArgs {
 
 fn command() -> clap::Command {
     Cli::command()
+        .subcommand(EraseArgs::command())
         .mut_subcommand("run", with_args::<TokenArgs>)
         .mut_subcommand("check", with_args::<CheckArgs>)
 }
@@ -65,15 +67,22 @@ fn main() -> ExitCode {
         return code;
     }
     let all = matches(command(), COMMIT, FEATURES);
-    let (_, more) = all.subcommand().expect("a subcommand is required");
-    let done = match parsed::<Cli>(&all).command {
+    let done = match all.subcommand().expect("a subcommand is required") {
+        ("erase", args) => runtime().and_then(|it| it.block_on(parsed::<EraseArgs>(args).run())),
+        (_, more) => perform(parsed::<Cli>(&all).command, more),
+    };
+    done.map_or_else(|failure| failure.report("verge-cloud"), |()| ExitCode::SUCCESS)
+}
+
+/// `more` has the options that were added to a released command.
+fn perform(chosen: Command, more: &clap::ArgMatches) -> Result<(), Failure> {
+    match chosen {
         Command::Run(args) => Managed::supervise(args.sources(parsed(more)), run),
         Command::Query(args) => on_large_stack(move || ask(&args)),
         Command::Check(args) => check(args, parsed(more)),
         Command::Manual(manual) => manual.run(command()),
         Command::Backup(command) => back_up(&command),
-    };
-    done.map_or_else(|failure| failure.report("verge-cloud"), |()| ExitCode::SUCCESS)
+    }
 }
 
 fn run(managed: &Arc<Managed>, config: Configuration) -> Result<(), Failure> {
@@ -106,20 +115,22 @@ fn check(args: RunArgs, more: CheckArgs) -> Result<(), Failure> {
     let sources =
         RunArgs { config: args.config.or(more.file), ..args }.sources(TokenArgs::default());
     let (loaded, mut problems) =
-        Managed::inspect(sources, verge_cloud::app::problems).map_err(Failure::setup)?;
+        Managed::examine(sources, |whole| verge_cloud::app::problems(whole))
+            .map_err(Failure::setup)?;
     // Those get a line each below.
     problems.retain(|it| !it.starts_with("sinks") && !it.starts_with("sources"));
     report_problems(&problems, more.strict)?;
-    let (config, runtime) = (loaded.config, runtime()?);
+    let (config, runtime) = (loaded, runtime()?);
     if config.traces.otlp_url.is_some() && cfg!(not(feature = "otlp")) {
         return Err(Failure::setup(format!("traces.otlp_url: {}", MissingFeature::new("otlp"))));
     }
     let lake = DeltaSink::new(config.lake.dir.parse().map_err(Failure::setup)?);
     let checks = config.sinks.iter().enumerate().map(|(index, sink)| {
         let title = format!("{} ({})", sink.name, sink.kind.as_str());
-        sinks::check(index, sink, &lake).map(|outcome| (title, outcome)).boxed_local()
+        let (added, lake) = (config.added.sink(index), &lake);
+        async move { (title, sinks::check_with(index, (sink, &added), lake).await) }.boxed_local()
     });
-    let checks = checks.chain(config.sources.iter().enumerate().map(|(index, source)| {
+    let checks = checks.chain(config.config.sources.iter().enumerate().map(|(index, source)| {
         let title = format!("{} (source)", source.name);
         check_source(index, &config).map(|outcome| (title, outcome)).boxed_local()
     }));
@@ -140,7 +151,7 @@ fn check(args: RunArgs, more: CheckArgs) -> Result<(), Failure> {
 }
 
 #[cfg(not(feature = "kafka"))]
-async fn check_source(_: usize, _: &verge_config::Config) -> Result<(), String> {
+async fn check_source(_: usize, _: &Configuration) -> Result<(), String> {
     Err(MissingFeature::new("kafka").to_string())
 }
 

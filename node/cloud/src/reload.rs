@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use verge_config::internal::Configuration;
+use verge_config::internal::{AddedLake, Configuration};
 use verge_config::sections::LakeSection;
 use verge_config::{Config, ConfigError};
 use verge_mesh::Links;
@@ -22,6 +22,7 @@ pub struct Reloader {
     pub(crate) fleet: Arc<verge_service::fleet::Fleet>,
     pub(crate) links: Links,
     pub(crate) lake: watch::Sender<LakeSection>,
+    pub(crate) tables: watch::Sender<AddedLake>,
     pub(crate) crl: watch::Sender<Option<PathBuf>>,
     pub(crate) guard: Arc<Guard>,
 }
@@ -57,6 +58,7 @@ impl Reloader {
         }
         self.guard.replace(admin);
         self.lake.send_replace(wanted.lake.clone());
+        self.tables.send_replace(wanted.added.lake.clone());
         level.apply();
         let mut keys = self.in_effect.borrow().differences(wanted);
         self.in_effect.send_modify(|config| {

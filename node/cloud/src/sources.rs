@@ -4,9 +4,11 @@
 //! permissions apply to it. It commits an offset only after the PUBACK of its message, or
 //! once the record is a dead letter. Processes share a source by its consumer group.
 
+mod assignment;
 mod consumer;
 mod offsets;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,6 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use verge_config::Config;
 use verge_config::dataflow::SourceSection;
+use verge_config::internal::Configuration;
 use verge_connect::kafka::{client_config, reach};
 use verge_connect::web::blocking;
 use verge_lake::delta::DeltaSink;
@@ -32,7 +35,8 @@ use verge_runtime::supervise::supervise;
 use verge_service::admin::metrics::family;
 use verge_service::bridge::{Bridge, Exchange, Report};
 
-use self::consumer::{Consumer, Revocation, seek, seek_assigned, store};
+use self::assignment::Assignment;
+use self::consumer::{Consumer, commit_start, seek, seek_assigned, store};
 use self::offsets::{Offsets, Taken};
 use crate::admin::SourceViews;
 use crate::dead_letters::{self, Letter};
@@ -93,17 +97,17 @@ pub(crate) struct Sources {
 
 impl Sources {
     pub(crate) fn start(
-        config: &Config,
+        config: &Configuration,
         lake: &DeltaSink,
         (replayers, stop): (&mut Replayers, &watch::Receiver<bool>),
         consumers: &mut JoinSet<()>,
     ) -> Result<Self, String> {
         let (mut all, mut tasks) = (Vec::new(), JoinSet::new());
-        for (index, section) in config.sources.iter().enumerate() {
+        for (index, section) in config.config.sources.iter().enumerate() {
             let source = Arc::new(Source::new(&format!("sources[{index}]"), section, config)?);
             let (running, failing, lake) = (Arc::clone(&source), Arc::clone(&source), lake.clone());
             let stop = stop.clone();
-            let start = move || Arc::clone(&running).forward(lake.clone(), stop.clone());
+            let start = move || Arc::clone(&running).run(lake.clone(), stop.clone());
             consumers
                 .spawn(supervise(start, move |cause| failing.note_failure(Side::Kafka, &cause)));
             tasks.spawn(Arc::clone(&source).watch_topics());
@@ -148,15 +152,20 @@ impl SourceViews for Sources {
 /// # Errors
 /// One line with the cause.
 pub async fn check(index: usize, config: &Config) -> Result<(), String> {
-    let source = Source::new(&format!("sources[{index}]"), &config.sources[index], config)?;
-    let mut session = source.bridge.session("check");
-    source.bridge.connect(&mut session).await.map_err(|cause| format!("bridge: {cause}"))?;
+    check_with(index, &config.clone().into()).await
+}
+
+/// The same with the added keys. It tries each address of the bridge.
+#[doc(hidden)]
+pub async fn check_with(index: usize, config: &Configuration) -> Result<(), String> {
+    let source = Source::new(&format!("sources[{index}]"), &config.config.sources[index], config)?;
+    source.bridge.check("check").await.map_err(|cause| format!("bridge: {cause}"))?;
     let topics = tokio::task::spawn_blocking(move || source.check_topics()).await;
     topics.map_err(|error| error.to_string())?
 }
 
 impl Source {
-    fn new(key: &str, section: &SourceSection, config: &Config) -> Result<Self, String> {
+    fn new(key: &str, section: &SourceSection, config: &Configuration) -> Result<Self, String> {
         let secret =
             Secret::load(key, section.secret_file.as_deref(), section.secret_env.as_deref())?;
         let account = (section.username.as_deref(), secret.as_ref().map(Secret::expose));
@@ -167,6 +176,9 @@ impl Source {
         if options.get("group.protocol").is_none_or(|it| it == "classic") {
             options.entry("session.timeout.ms".to_owned()).or_insert("10000".to_owned());
         }
+        // This finds added partitions.
+        let refresh = WATCH_EVERY.as_millis().to_string();
+        options.entry("topic.metadata.refresh.interval.ms".to_owned()).or_insert(refresh);
         // librdkafka commits the offsets that the source has stored, also before it gives up a partition.
         options.entry("auto.commit.interval.ms".to_owned()).or_insert("100".to_owned());
         options.insert("enable.auto.commit".to_owned(), "true".to_owned());
@@ -180,6 +192,7 @@ impl Source {
             client: client.map_err(|cause| format!("{key}.{cause}"))?,
             node: config.node.id.clone(),
             bridge: Bridge::new(&format!("bridges[{index}]"), bridge, config.node.id.as_str())?
+                .with_fallbacks(&config.added.bridge(index))
                 .into(),
             is_retained: bridge.retain == "true",
             counts: <_>::default(),
@@ -211,16 +224,41 @@ impl Source {
     }
 
     /// Ends at `stop`, and leaves its group, or with an error that the consumer does not recover from.
-    async fn forward(
+    async fn run(
         self: Arc<Self>,
         lake: DeltaSink,
         mut stop: watch::Receiver<bool>,
     ) -> Result<(), String> {
+        let (source, failed) = (&self.section.name, |error: KafkaError| error.to_string());
+        while !*stop.borrow() {
+            let consumer = consumer::create(&self.client).map_err(failed)?;
+            let topics: Vec<&str> = self.section.topics.iter().map(String::as_str).collect();
+            consumer.subscribe(&topics).map_err(failed)?;
+            let mut assignment = Assignment::new(&self.client);
+            let ended =
+                assignment.guard(&consumer, self.forward(&consumer, &lake, &mut stop)).await;
+            let ended = ended.unwrap_or_else(|| {
+                tracing::warn!(
+                    source,
+                    "a source may have lost its partitions, and joins its group again"
+                );
+                Ok(BTreeSet::new())
+            });
+            let close =
+                move || ended.and_then(|remade| commit_start(&consumer, &remade).map_err(failed));
+            blocking(close).await?;
+        }
+        Ok(())
+    }
+
+    /// Publishes records until `stop`, or until it has topics to return that must be read from their start.
+    async fn forward(
+        self: &Arc<Self>,
+        consumer: &Consumer,
+        lake: &DeltaSink,
+        stop: &mut watch::Receiver<bool>,
+    ) -> Result<BTreeSet<String>, String> {
         let failed = |error: KafkaError| error.to_string();
-        let consumer: Consumer =
-            self.client.create_with_context(Revocation::default()).map_err(failed)?;
-        let topics: Vec<&str> = self.section.topics.iter().map(String::as_str).collect();
-        consumer.subscribe(&topics).map_err(failed)?;
         let mut records = consumer.stream();
         let new_exchange = || Exchange::of_source(Arc::clone(&self.bridge), &self.section.name);
         let mut exchange = new_exchange();
@@ -233,14 +271,16 @@ impl Source {
             let (reading, mut batch) = (exchange.reading(), Vec::new());
             let is_ahead = reading == Reading::Ahead;
             if !is_ahead {
-                seek(&consumer, taken.rewind()).map_err(failed)?;
+                seek(consumer, taken.rewind()).map_err(failed)?;
             }
             let takes = reading != Reading::Paused
                 && (exchange.is_connected() || taken.first().is_none())
                 && letters.len() < BATCH_MAX
                 && unstored.is_none_or(|first| last < first + UNSTORED_MAX);
             tokio::select! {
-                _ = stop.wait_for(|stop| *stop) => break,
+                _ = stop.wait_for(|stop| *stop) => return Ok(BTreeSet::new()),
+                // A new topic that is shorter than the old position may give no record.
+                () = sleep(Duration::from_secs(1)) => {}
                 () = sleep_until(store_at), if !letters.is_empty() && unstored.is_none() => {}
                 Some(stored) = storing.join_next() => unstored = stored.map(|()| None).map_err(|it| it.to_string())?,
                 some = exchange.next() => reports = some,
@@ -255,9 +295,19 @@ impl Source {
                     }
                 }
             }
+            let remade = consumer.context().take_remade();
+            if let Some(topic) = remade.first() {
+                let source = &self.section.name;
+                tracing::warn!(
+                    source,
+                    topic,
+                    "a topic was created again, and is read from its start"
+                );
+                return Ok(remade);
+            }
             // Published beside their next owner, the open records could follow later ones.
-            if consumer.context().take() {
-                seek_assigned(&consumer, taken.restart(batch.drain(..).map(|it| it.0)))
+            if consumer.context().take_revoked() {
+                seek_assigned(consumer, taken.restart(batch.drain(..).map(|it| it.0)))
                     .map_err(failed)?;
                 (exchange, letters, reports) = (new_exchange(), Vec::new(), Vec::new());
             }
@@ -286,16 +336,13 @@ impl Source {
             {
                 unstored = letters.iter().map(|it| it.seq).min();
                 storing
-                    .spawn(Arc::clone(&self).set_aside(std::mem::take(&mut letters), lake.clone()));
+                    .spawn(Arc::clone(self).set_aside(std::mem::take(&mut letters), lake.clone()));
             }
             let open =
                 letters.iter().map(|it| it.seq).chain(unstored).chain(exchange.first()).min();
             self.stall.note(open, instant());
-            store(&consumer, taken.settle(open)).map_err(failed)?;
+            store(consumer, taken.settle(open)).map_err(failed)?;
         }
-        drop(records);
-        let closed = tokio::task::spawn_blocking(move || drop(consumer)).await;
-        closed.map_err(|error| error.to_string())
     }
 
     /// Counts a report, and returns the dead letter that it makes.

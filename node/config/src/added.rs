@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use verge_model::Role;
 
+use crate::dataflow::added::{
+    self as dataflow, AddedBridge, AddedLake, AddedSink, AddedUplink, AddedWebhook,
+};
 use crate::fleet::AddedFleet;
 use crate::radios::{self, AddedTopic, RadioSection};
 use crate::topology::{AddedAuth, AddedMesh, AddedRetained};
@@ -20,6 +23,16 @@ pub struct Added {
     pub(crate) listeners: Vec<AddedListener>,
     /// The same for `[[topics]]`.
     pub(crate) topics: Vec<AddedTopic>,
+    /// The same for `[[sinks]]`.
+    pub(crate) sinks: Vec<AddedSink>,
+    /// The same for `[[webhooks]]`.
+    pub(crate) webhooks: Vec<AddedWebhook>,
+    /// The same for `[[bridges]]`.
+    pub(crate) bridges: Vec<AddedBridge>,
+    /// `[uplink]`
+    pub uplink: AddedUplink,
+    /// `[lake]`
+    pub lake: AddedLake,
     /// `[[radios]]`
     pub radios: Vec<RadioSection>,
     /// `[session]`
@@ -54,6 +67,11 @@ impl Added {
         Self {
             listeners: Vec::new(),
             topics: Vec::new(),
+            sinks: Vec::new(),
+            webhooks: Vec::new(),
+            bridges: Vec::new(),
+            uplink: <_>::default(),
+            lake: <_>::default(),
             radios: Vec::new(),
             session: <_>::default(),
             admin: <_>::default(),
@@ -68,6 +86,24 @@ impl Added {
         }
     }
 
+    /// Those of the entry of `[[sinks]]` at this place.
+    #[must_use]
+    pub fn sink(&self, index: usize) -> AddedSink {
+        self.sinks.get(index).cloned().unwrap_or_default()
+    }
+
+    /// The same for `[[webhooks]]`.
+    #[must_use]
+    pub fn webhook(&self, index: usize) -> AddedWebhook {
+        self.webhooks.get(index).cloned().unwrap_or_default()
+    }
+
+    /// The same for `[[bridges]]`.
+    #[must_use]
+    pub fn bridge(&self, index: usize) -> AddedBridge {
+        self.bridges.get(index).cloned().unwrap_or_default()
+    }
+
     /// Checks ranges, and conflicts with other keys. Every start, reload and `verge check` does that.
     pub(crate) fn check(&self, released: &Config) -> Result<(), ConfigError> {
         #[cfg(test)]
@@ -76,6 +112,7 @@ impl Added {
         }
         vehicles::check_listeners(&self.listeners, released)?;
         radios::check(&self.radios, released)?;
+        dataflow::check(self, released)?;
         self.session.check()?;
         self.admin.check(released)?;
         self.retained.check()?;
@@ -89,6 +126,9 @@ pub(crate) fn of_entry(list: &str, entry: &Value) -> Option<Result<Value, serde_
     match list {
         "listeners" => Some(AddedListener::deserialize(entry).and_then(serde_json::to_value)),
         "topics" => Some(AddedTopic::deserialize(entry).and_then(serde_json::to_value)),
+        "sinks" => Some(AddedSink::deserialize(entry).and_then(serde_json::to_value)),
+        "webhooks" => Some(AddedWebhook::deserialize(entry).and_then(serde_json::to_value)),
+        "bridges" => Some(AddedBridge::deserialize(entry).and_then(serde_json::to_value)),
         _ => None,
     }
 }

@@ -1,5 +1,6 @@
 //! The sections of rules, schemas, and the systems that rows go to and come from.
 
+pub(crate) mod added;
 mod check;
 mod keys;
 

@@ -271,6 +271,7 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("uplink.batch_rows_max", Count, "maximum rows per batch"),
     ("uplink.batch_bytes_max", Size, "maximum bytes per batch, before compression"),
     ("uplink.backlog_bytes_max", Size, "maximum bytes that wait for one sink, webhook or bridge; the oldest rows are dropped"),
+    ("uplink.keep_sent", Duration, "how long rows that were sent to a sink are kept, for a store that loses them"),
     ("uplink.shared_lake", Flag, "all verge-cloud processes write one lake, so rows wait for no process that is down"),
     ("uplink.linger", Duration, "how long rows wait for a batch to fill"),
     ("lake.dir", Text, "directory or s3://bucket/prefix of the cloud tier's tables"),
@@ -280,6 +281,9 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("lake.vacuum_after", Duration, "how long a replaced data file stays for readers"),
     ("lake.log_retention", Duration, "how long old Delta log entries stay"),
     ("lake.upkeep_interval", Duration, "interval between checks for compaction, vacuum and log trimming"),
+    ("lake.tables", Tables, "tables with a retention of their own"),
+    ("lake.tables.name", Text, "name of the table"),
+    ("lake.tables.retention", Duration, "age after which its rows are deleted, or never"),
     ("admin.listen", Address, "address of the admin HTTP API"),
     ("admin.public_listen", Address, "IP address and port that serve only probes, metrics and /api/v1/nearest, without credentials"),
     ("admin.public_tls", Flag, "serve public_listen over TLS, with tls.cert if that is set, or else admin.cert"),
@@ -395,6 +399,7 @@ const RELOADED: &[&str] = &[
     "lake.vacuum_after",
     "lake.log_retention",
     "lake.upkeep_interval",
+    "lake.tables",
 ];
 
 /// Whether a reload applies a change of `key`. Other keys need a restart.

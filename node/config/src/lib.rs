@@ -45,6 +45,9 @@ mod vehicles;
 pub mod internal {
     pub use crate::added::Added;
     pub use crate::configuration::Configuration;
+    pub use crate::dataflow::added::{
+        AddedBridge, AddedLake, AddedSink, AddedUplink, AddedWebhook, RecordTime, TableSection,
+    };
     pub use crate::radios::{
         AddedTopic, RadioSection, RadioTopic, RadioTopicError, SendFormat, SendSection, TopicPart,
         TxMode,

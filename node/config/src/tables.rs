@@ -95,6 +95,7 @@ pub(crate) fn sample(list: &str) -> Value {
         "webhooks" | "bridges" => json!({"name": "a", "url": ""}),
         "sinks" => json!({"name": "a", "type": "kafka"}),
         "sources" => json!({"name": "a", "brokers": [], "topics": [], "bridge": ""}),
+        "lake.tables" => json!({"name": "a", "retention": "never"}),
         _ => json!({}),
     }
 }
@@ -128,6 +129,7 @@ fn complete_released(list: &str, entry: Value) -> Result<Value, serde_json::Erro
         "bridges" => through::<BridgeSection>(entry),
         "sinks" => through::<SinkSection>(entry),
         "sources" => through::<SourceSection>(entry),
+        "lake.tables" => through::<crate::internal::TableSection>(entry),
         _ => through::<TopicSection>(entry),
     }
 }

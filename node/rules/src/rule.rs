@@ -292,6 +292,19 @@ impl RuleSet {
         !self.streams.is_empty()
     }
 
+    /// The destination that has reserved a stream.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn destination(&self, stream: u16) -> Option<&Destination> {
+        self.streams.get(&stream)
+    }
+
+    /// The reserved streams.
+    #[doc(hidden)]
+    pub fn streams(&self) -> impl Iterator<Item = u16> {
+        self.streams.keys().copied()
+    }
+
     /// The rules, in order.
     #[must_use]
     pub fn rules(&self) -> &[Arc<Rule>] {

@@ -45,6 +45,7 @@ const REJECTIONS: [ReasonCode; 4] = [
 pub struct Bridge {
     destination: Destination,
     address: Address,
+    fallbacks: Vec<Address>,
     connect: ConnectOptions,
     session: SessionOptions,
     /// Whether the ClientId is configured.
@@ -73,6 +74,7 @@ impl Bridge {
         Ok(Self {
             destination: Destination::new(Destination::BRIDGE, &section.name)?,
             address,
+            fallbacks: Vec::new(),
             connect: ConnectOptions {
                 timeout: TIMEOUT,
                 tls: tls.map_err(|it| format!("{key}: {it}"))?,
@@ -85,6 +87,20 @@ impl Bridge {
             is_named: section.client_id.is_some(),
             mapping: Mapping::new(section)?,
         })
+    }
+
+    /// The same, with the addresses that an [`Exchange`] tries in turn when a connection fails.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_fallbacks(self, added: &verge_config::internal::AddedBridge) -> Self {
+        let fallbacks = added.fallback_urls.iter().filter_map(|it| it.parse().ok()).collect();
+        Self { fallbacks, ..self }
+    }
+
+    /// The address for an exchange that has given up so many connections.
+    fn address_after(&self, closed: usize) -> &Address {
+        let fallback = (closed % (1 + self.fallbacks.len())).checked_sub(1);
+        fallback.map_or(&self.address, |at| &self.fallbacks[at])
     }
 
     /// A new session for one connection. `role` makes its ClientId unique.
@@ -104,6 +120,19 @@ impl Bridge {
         Connection::connect(&self.address, &self.connect, session)
             .await
             .map_err(|it| it.to_string())
+    }
+
+    /// Connects to each address.
+    #[doc(hidden)]
+    pub async fn check(&self, role: &str) -> Result<(), String> {
+        self.connect(&mut self.session(role)).await?;
+        for (index, address) in self.fallbacks.iter().enumerate() {
+            let connected = Connection::connect(address, &self.connect, &mut self.session(role))
+                .await
+                .map(drop);
+            connected.map_err(|cause| format!("fallback_urls[{index}]: {cause}"))?;
+        }
+        Ok(())
     }
 
     /// Publishes rows, and waits until the other broker has acknowledged them. Returns the causes

@@ -67,7 +67,7 @@ impl Security {
     ) -> Sinks {
         let (rules, functions) = (Arc::clone(rules), Arc::clone(functions));
         let (access, settings) = (Arc::clone(&self.access), Arc::clone(&self.settings));
-        let for_copies = Arc::clone(&access);
+        let (for_copies, for_webhooks) = (Arc::clone(&access), Arc::clone(&rules));
         let settings: SettingsSink = Box::new(move |changed| {
             changed.iter().for_each(|setting| settings.apply(setting));
             fleet.apply(changed);
@@ -76,7 +76,11 @@ impl Security {
             files.apply(changed);
             access.publish();
         });
-        Sinks { settings, copies: Box::new(move |events| for_copies.take_copies(events)) }
+        Sinks {
+            settings,
+            copies: Box::new(move |events| for_copies.take_copies(events)),
+            webhooks: Box::new(move |from, frame| for_webhooks.take_frame(from, frame)),
+        }
     }
 
     /// Starts the tasks that follow revocations.

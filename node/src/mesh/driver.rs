@@ -413,6 +413,7 @@ impl Driver {
                 match action {
                     HubAction::Released(output) => again |= self.act(output, now),
                     HubAction::Mail(to, mail) => self.to_shards.send(to, mail),
+                    HubAction::Webhooks(from, body) => (self.sinks.webhooks)(from, &body),
                     HubAction::IndirectLink { peer, is_up } => {
                         self.follow_indirect(peer, is_up, now)
                     }

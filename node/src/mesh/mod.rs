@@ -26,6 +26,7 @@ use std::thread::{Builder, JoinHandle};
 use arc_swap::ArcSwap;
 use verge_broker_core::hub::Hub;
 use verge_broker_core::shared::NodeShared;
+use verge_config::internal::AddedUplink;
 use verge_config::sections::{MeshSection, UplinkSection};
 use verge_mesh::{BindError, Links, LinksConfig};
 use verge_mesh_proto::settings::Setting;
@@ -47,12 +48,16 @@ use crate::uplink::Uplink;
 /// Puts changed settings into effect. It runs on the mesh thread.
 pub type SettingsSink = Box<dyn Fn(&[Setting]) + Send>;
 
-/// What puts settings into effect.
+/// What takes the settings and frames that are not for the hub.
 pub(crate) struct Sinks {
     pub(crate) settings: SettingsSink,
     /// For those that a leaf gets on demand.
     pub(crate) copies: Box<dyn Fn(Vec<CopyEvent>) + Send>,
+    pub(crate) webhooks: FrameSink,
 }
+
+/// Takes a frame and the node that sent it.
+type FrameSink = Box<dyn Fn(verge_model::NodeKey, &[u8]) + Send>;
 
 /// What the mesh thread is given.
 pub struct MeshSetup {
@@ -123,19 +128,22 @@ pub fn spawn_with_settings(
     names: Option<MeshSection>,
     settings: SettingsSink,
 ) -> Result<(JoinHandle<()>, Option<Links>), MeshError> {
-    spawn_with_sinks(setup, names, Sinks { settings, copies: Box::new(drop) })
+    let sinks = Sinks { settings, copies: Box::new(drop), webhooks: Box::new(|_, _| ()) };
+    spawn_with_sinks(setup, names, sinks, &AddedUplink::default())
 }
 
 pub(crate) fn spawn_with_sinks(
     setup: MeshSetup,
     names: Option<MeshSection>,
     sinks: Sinks,
+    uplink: &AddedUplink,
 ) -> Result<(JoinHandle<()>, Option<Links>), MeshError> {
+    let keep_sent = uplink.keep_sent.0.0;
     let (started, start) = sync_channel(1);
     let thread = Builder::new().name("mesh".into()).spawn(move || {
         let _alarm = setup.alarm.clone();
         on_this_thread(async move {
-            match begin(setup, names, sinks) {
+            match begin(setup, names, sinks, keep_sent) {
                 Ok((driver, links)) => {
                     let _ = started.send(Ok(links));
                     driver.run().await;
@@ -161,11 +169,13 @@ fn begin(
     setup: MeshSetup,
     names: Option<MeshSection>,
     sinks: Sinks,
+    keep_sent: std::time::Duration,
 ) -> Result<(Driver, Option<Links>), MeshError> {
     let links = setup.links.map(Links::bind_for_loop).transpose()?;
     let commands = links.as_ref().map(|(links, _)| links.clone());
     let addr = commands.as_ref().map(Links::local_addr);
-    let (uplink, rows) = Uplink::new(setup.uplink, Arc::clone(&setup.store))?;
+    let (mut uplink, rows) = Uplink::new(setup.uplink, Arc::clone(&setup.store))?;
+    uplink.keep_sent(keep_sent);
     let hub = (setup.hub)(addr);
     let names = names.zip(addr).map(|(section, bound)| NameWatch::start(&section, bound));
     let names = names.transpose()?.unwrap_or_default();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -62,6 +63,8 @@ pub(super) struct Backlogs {
     /// By destination.
     stalls: Arc<Mutex<BTreeMap<String, Stall>>>,
     pub(super) dead_letters: DeadLetters,
+    /// Moves after which a webhook's rows did not wait for earlier ones.
+    order_given_up: Arc<AtomicU64>,
 }
 
 impl Outbox {
@@ -83,6 +86,7 @@ impl Backlogs {
             tallies: Arc::default(),
             stalls: Arc::default(),
             dead_letters: DeadLetters::default(),
+            order_given_up: Arc::default(),
         }
     }
 
@@ -101,6 +105,14 @@ impl Backlogs {
     /// How long the first row of a stream has been the first.
     pub(super) fn stall(&self, of: &Backlog) -> Stall {
         self.stalls.lock().entry(of.destination.clone()).or_default().clone()
+    }
+
+    pub(super) fn note_order_given_up(&self, moves: u64) {
+        self.order_given_up.fetch_add(moves, Ordering::Relaxed);
+    }
+
+    pub(super) fn order_given_up(&self) -> u64 {
+        self.order_given_up.load(Ordering::Relaxed)
     }
 
     /// Lists a destination from now on.

@@ -58,6 +58,11 @@ impl Rules {
                 "Messages whose payload has not the required type",
                 refused,
             ),
+            family(
+                "outbox_order_given_up_total",
+                "Moves after which a webhook did not wait for the client's rows at its old node",
+                [(Vec::new(), self.backlogs.order_given_up())],
+            ),
             of_backlogs("outbox_rows", "Rows that wait for a destination", |it| it.rows),
             of_backlogs("outbox_bytes", "Bytes that wait for a destination", |it| it.bytes),
             of_backlogs(

@@ -9,6 +9,7 @@
 //! | `reader` | reads a stream for its destination |
 //! | `dead_letters` | keeps the rows that a webhook or bridge did not take |
 //! | `windows` | keeps open windows over a restart |
+//! | `order` | holds a webhook's rows for those that a client has left elsewhere |
 //! | `webhook` | sends rows to HTTP services |
 //! | `bridge_task` | exchanges messages with other brokers |
 //! | `metrics` | Prometheus counters |
@@ -17,6 +18,7 @@ mod backlog;
 mod bridge_task;
 pub(crate) mod dead_letters;
 mod metrics;
+mod order;
 mod reader;
 mod tally;
 mod webhook;
@@ -34,6 +36,7 @@ use verge_broker_core::shard::api::Mail;
 use verge_broker_core::shared::NodeShared;
 use verge_config::Config;
 pub use verge_config::catalog::Catalog;
+use verge_config::internal::Configuration;
 use verge_connect::web::blocking;
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::uplink::SINK_PREFIX;
@@ -98,11 +101,21 @@ impl Rules {
         shared: Arc<NodeShared>,
         stored: &[Setting],
     ) -> Result<Self, String> {
+        Self::open_with(&config.clone().into(), shared, stored)
+    }
+
+    pub(crate) fn open_with(
+        config: &Configuration,
+        shared: Arc<NodeShared>,
+        stored: &[Setting],
+    ) -> Result<Self, String> {
         let webhooks = config.webhooks.iter().enumerate().map(|(index, section)| {
-            Webhook::new(&format!("webhooks[{index}]"), section).map(Arc::new)
+            Webhook::new(&format!("webhooks[{index}]"), section, config.added.webhook(index))
+                .map(Arc::new)
         });
         let bridges = config.bridges.iter().enumerate().map(|(index, section)| {
             Bridge::new(&format!("bridges[{index}]"), section, config.node.id.as_str())
+                .map(|bridge| bridge.with_fallbacks(&config.added.bridge(index)))
                 .map(|bridge| Arc::new(NodeBridge::new(bridge)))
         });
         let this = Self {
@@ -190,6 +203,19 @@ impl Rules {
     /// Those that wait for the cloud tier, by stream and destination.
     pub(crate) fn waiting_sinks(&self) -> Vec<(u16, String)> {
         self.backlogs.waiting_sinks()
+    }
+
+    /// Lets webhooks ask those of other nodes.
+    pub(crate) fn reach_others_by(&self, hub: crate::mailbox::hub::HubMailbox) {
+        self.webhooks.iter().for_each(|it| _ = it.hub.set(hub.clone()));
+    }
+
+    /// Takes a frame of another node's webhook.
+    pub(crate) fn take_frame(&self, from: verge_model::NodeKey, frame: &[u8]) {
+        let Ok(frame) = postcard::from_bytes::<order::Frame>(frame) else { return };
+        let webhook = self.webhooks.iter().find(|it| it.destination.stream() == frame.stream);
+        // Its node asks again.
+        webhook.into_iter().for_each(|it| _ = it.inbox.try_send((from, frame)));
     }
 
     /// Starts the tasks that close windows, bound the outbox, and serve webhooks and bridges.

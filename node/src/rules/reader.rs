@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::time::sleep;
 use verge_broker_core::rules::RowSource;
 use verge_broker_core::spans::TraceParent;
+use verge_broker_types::row_marks::RowMarks;
 use verge_connect::web::blocking;
 use verge_model::UnixMillis;
 use verge_rules::delivery::{Reading, pause_after};
@@ -48,6 +49,8 @@ pub(super) struct Row {
     pub(super) value: Value,
     pub(super) trace: Option<TraceParent>,
     pub(super) made_at: UnixMillis,
+    /// With those of a barrier, `value` is undefined.
+    pub(super) marks: RowMarks,
     /// As it is stored.
     pub(super) bytes: Bytes,
 }
@@ -89,25 +92,41 @@ impl Reader {
         let (store, from, log) =
             (Arc::clone(&self.outbox.store), self.ahead.unwrap_or(self.next), self.log());
         let read = move || {
-            let rows =
-                store.read_log(log, from.max(store.log_bounds(log)?.first), PAGE.0, PAGE.1)?;
-            if rows.is_empty() { Ok(rows) } else { store.sync().map(|()| rows) }
+            let first = store.log_bounds(log)?.first;
+            let rows = store.read_log(log, from.max(first), PAGE.0, PAGE.1)?;
+            if rows.is_empty() { Ok((first, rows)) } else { store.sync().map(|()| (first, rows)) }
         };
+        let (first, page) = blocking(move || read().map_err(|error| error.to_string())).await?;
         let mut rows = Vec::new();
-        for (seq, bytes) in blocking(move || read().map_err(|error| error.to_string())).await? {
+        (self.next, self.settled) =
+            (self.next.max(first), self.settled.max(first.saturating_sub(1)));
+        for (seq, bytes) in page {
             *self.ahead.as_mut().unwrap_or(&mut self.next) = seq + 1;
             if self.taken_ahead.contains(&seq) {
                 continue;
             }
             let record = OutboxRecord::decode(&bytes).map_err(|error| error.to_string());
-            let trace = record.as_ref().ok().and_then(|it| RowSource::parse(&it.client_id).trace);
-            match record.and_then(|it| Ok((codec::from_msgpack(&it.payload)?, it.published_at))) {
-                Ok((value, made_at)) => rows.push(Row { seq, value, trace, made_at, bytes }),
+            let read = |OutboxRecord { client_id, published_at: made_at, payload, .. }| {
+                let marks = RowMarks::parse(&client_id, made_at);
+                let value = match marks.after {
+                    Some(_) => Value::Undefined,
+                    None => codec::from_msgpack(&payload)?,
+                };
+                let trace = RowSource::parse(&client_id).trace;
+                Ok(Row { seq, value, trace, made_at, marks, bytes: bytes.clone() })
+            };
+            match record.and_then(read) {
+                Ok(row) => rows.push(row),
                 Err(cause) => self.give_up((seq, bytes), cause),
             }
         }
         self.taken_ahead = self.taken_ahead.split_off(&self.next);
         Ok(rows)
+    }
+
+    /// The first row that was not read in order.
+    pub(super) fn next(&self) -> u64 {
+        self.next
     }
 
     /// A row's id, which is the same whenever it is sent.
@@ -145,6 +164,12 @@ impl Reader {
         self.settled = upto;
         self.letters.clear();
         Ok(())
+    }
+
+    /// Rows go on without those that their clients have left at other nodes.
+    pub(super) fn note_order_given_up(&self, barriers: u64) {
+        tracing::warn!(to = %self.destination, clients = barriers, "rows are sent before earlier ones of another node");
+        self.backlogs.note_order_given_up(barriers);
     }
 
     /// An attempt has succeeded.

@@ -2,29 +2,40 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use ureq::Agent;
 use ureq::http::{Method, Request};
-use verge_broker_core::spans::{TRACEPARENT, TraceParent};
+use verge_broker_core::internal::ToHub;
+use verge_broker_core::spans::TRACEPARENT;
 use verge_config::dataflow::{WebhookMethod, WebhookSection};
+use verge_config::internal::AddedWebhook;
 use verge_connect::web;
-use verge_model::Millis;
+use verge_model::{Millis, NodeKey};
 use verge_rules::delivery::{Lanes, Outcome, Reading};
 use verge_rules::{Destination, Template, Value};
 use verge_runtime::clock::instant;
 use verge_runtime::files::Secret;
 
+use super::order::{Frame, Order};
 use super::reader::{POLL_EVERY, Reader, Row};
+use crate::mailbox::hub::HubMailbox;
 
 /// Rows are read while fewer than these, with fewer bytes, are not settled.
 const OPEN_MAX: (usize, usize) = (4_096, 16 << 20);
 
 /// Most rows that are sent beyond one that is not settled. A restart sends them again.
 const AHEAD_MAX: u64 = 65_536;
+
+/// Frames of other nodes that wait. Further ones are dropped, and their nodes ask again.
+const FRAMES_MAX: usize = 1_024;
+
+/// The header with a row's order.
+const ORDER_HEADER: &str = "verge-order";
 
 /// How an attempt ended, and the pause that the service asks for.
 type Answer = (Outcome, Option<Duration>);
@@ -37,11 +48,21 @@ pub(super) struct Webhook {
     headers: Vec<(String, Template)>,
     body: Template,
     order_key: Template,
+    order_field: Option<String>,
     parallel: usize,
+    /// The way to other nodes, and their frames.
+    pub(super) hub: OnceLock<HubMailbox>,
+    pub(super) inbox: mpsc::Sender<(NodeKey, Frame)>,
+    frames: Mutex<mpsc::Receiver<(NodeKey, Frame)>>,
 }
 
 impl Webhook {
-    pub(super) fn new(key: &str, section: &WebhookSection) -> Result<Self, String> {
+    pub(super) fn new(
+        key: &str,
+        section: &WebhookSection,
+        added: AddedWebhook,
+    ) -> Result<Self, String> {
+        let (inbox, frames) = mpsc::channel(FRAMES_MAX);
         let secret =
             Secret::load(key, section.secret_file.as_deref(), section.secret_env.as_deref())?;
         let roots =
@@ -64,7 +85,11 @@ impl Webhook {
             headers,
             body: Template::parse(&section.body)?,
             order_key: Template::parse(&section.order_key)?,
+            order_field: added.order_field,
             parallel: section.parallel,
+            hub: OnceLock::new(),
+            inbox,
+            frames: Mutex::new(frames),
         })
     }
 
@@ -76,10 +101,14 @@ impl Webhook {
         let mut looks = verge_runtime::idle::Pace::new(POLL_EVERY);
         let now = || Millis(0) + instant().duration_since(start);
         let (mut last, mut bytes) = (0, 0);
+        let (mut order, mut frames) =
+            (Order::new(self.destination.stream()), self.frames.lock().await);
+        let first_open =
+            |lanes: &Lanes, order: &Order| lanes.first().into_iter().chain(order.first()).min();
         loop {
-            let has_room = open.len() < OPEN_MAX.0
+            let has_room = order.len() < OPEN_MAX.0
                 && bytes < OPEN_MAX.1
-                && lanes.first().is_none_or(|first| last < first + AHEAD_MAX);
+                && first_open(&lanes, &order).is_none_or(|first| last < first + AHEAD_MAX);
             let reading = lanes.reading(has_room);
             let reads = reading != Reading::Paused;
             stream.set_reading(reading);
@@ -88,7 +117,18 @@ impl Webhook {
                 looks.stay_awake_if(rows.is_err());
                 let rows = rows.map_err(|cause| stream.note_failure(cause)).unwrap_or_default();
                 may_have_rows = !rows.is_empty();
-                for row in rows {
+                for mut row in rows {
+                    let author = row.marks.author.unwrap_or_default();
+                    if let Some(after) = row.marks.after {
+                        if has_room || order.len() < 2 * OPEN_MAX.0 {
+                            stream.note_taken(row.seq);
+                            order.add_barrier(row.seq, author, after, now());
+                        }
+                        continue;
+                    }
+                    if let (Some(name), Value::Map(fields)) = (&self.order_field, &mut row.value) {
+                        Arc::make_mut(fields).insert(name.clone().into(), row.marks.order.into());
+                    }
                     let key = keys.hash_one(self.order_key.render(&row.value).ok());
                     if has_room {
                         last = row.seq;
@@ -96,28 +136,36 @@ impl Webhook {
                         continue;
                     }
                     stream.note_taken(row.seq);
-                    lanes.push(row.seq, key);
+                    order.add_row(row.seq, author, key);
                     bytes += row.bytes.len();
                     open.insert(row.seq, (row, false));
                 }
             }
+            order.step(stream.next(), now());
+            self.send_frames(&mut order, &stream);
+            order.released.drain(..).for_each(|(seq, key)| lanes.push(seq, key));
             while let Some(seq) = lanes.poll(now()) {
                 let ((row, is_unsure), agent) = (&open[&seq], self.agent.clone());
-                let (request, is_unsure) =
-                    (self.request(&row.value, &stream.id_of(seq), row.trace), *is_unsure);
+                let (request, is_unsure) = (self.request(row, &stream.id_of(seq)), *is_unsure);
                 requests.spawn_blocking(move || match request {
                     Ok(request) => (seq, send(&agent, request, is_unsure)),
                     Err(cause) => (seq, ((Outcome::Rejected(cause), None), true)),
                 });
             }
-            if let Err(cause) = stream.settle(lanes.first()).await {
+            if let Err(cause) = stream.settle(first_open(&lanes, &order)).await {
                 stream.back_off(cause).await;
             }
             let due = (reads && may_have_rows).then(now).or(lanes.poll_timeout());
+            let due = due.into_iter().chain(order.poll_timeout()).min();
             looks.stay_awake_if(!open.is_empty());
             let first = tokio::select! {
                 Some(ended) = requests.join_next() => Some(ended),
                 () = sleep(due.unwrap_or_default().since(now())), if due.is_some() => None,
+                Some((from, frame)) = frames.recv() => {
+                    order.handle_frame(from, frame, now());
+                    may_have_rows = true;
+                    None
+                }
                 () = looks.tick() => {
                     may_have_rows = true;
                     None
@@ -128,30 +176,43 @@ impl Webhook {
                 open.entry(seq).and_modify(|(_, is_unsure)| *is_unsure |= !is_answered);
                 if answer.0 == Outcome::Delivered {
                     bytes -= open.remove(&seq).map_or(0, |(row, _)| row.bytes.len());
+                    order.settle(seq);
+                    order.note_request(true, now());
                     stream.note_success();
                 } else if let Outcome::Failed(cause) | Outcome::Unavailable(cause) = &answer.0 {
+                    order.note_request(false, now());
                     stream.note_failure(cause.clone());
                 }
                 if let Some((dead, reason)) = lanes.handle(seq, answer, now())
                     && let Some((row, _)) = open.remove(&dead)
                 {
                     bytes -= row.bytes.len();
+                    order.settle(dead);
                     stream.give_up((dead, row.bytes), reason);
                 }
             }
         }
     }
 
-    fn request(
-        &self,
-        row: &Value,
-        id: &str,
-        trace: Option<TraceParent>,
-    ) -> Result<Request<Vec<u8>>, String> {
+    fn send_frames(&self, order: &mut Order, stream: &Reader) {
+        for (to, frame) in order.frames.drain(..) {
+            let frame = postcard::to_stdvec(&frame).expect("numbers can be encoded");
+            self.hub.get().into_iter().for_each(|hub| hub.send(ToHub::Webhooks(to, frame.clone())));
+        }
+        if order.given_up > 0 {
+            stream.note_order_given_up(std::mem::take(&mut order.given_up));
+        }
+    }
+
+    fn request(&self, row: &Row, id: &str) -> Result<Request<Vec<u8>>, String> {
+        let Row { value: row, trace, marks, .. } = row;
         let url =
             self.url.render_with(row, |value| web::percent_encoded(value).into_bytes().into())?;
-        let mut request =
-            Request::builder().method(&self.method).uri(&url[..]).header("idempotency-key", id);
+        let mut request = Request::builder()
+            .method(&self.method)
+            .uri(&url[..])
+            .header("idempotency-key", id)
+            .header(ORDER_HEADER, marks.order);
         if let Some(trace) = trace {
             request = request.header(TRACEPARENT, trace.to_string());
         }

@@ -3,33 +3,36 @@
 //! [`Outlets`](verge_mesh_proto::uplink::Outlets) holds the protocol logic. This module reads rows, compresses them on a thread that
 //! may block, and waits briefly to fill batches when rows arrive slowly.
 
+mod copies;
 mod pace;
 mod packing;
+mod read;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_config::sections::UplinkSection;
+use verge_mesh_proto::uplink::rewind::{Extent, Wish, tail_of, with_tail};
 use verge_mesh_proto::uplink::{
-    DEFAULT_STREAM_NAME, ENCODING_ZSTD_ROWS, EncodedRows, Frame, SINK_PREFIX, SenderOutput,
-    StreamConfig, StreamKey, encode_rows,
+    DEFAULT_STREAM_NAME, EncodedRows, Frame, SINK_PREFIX, SenderOutput, StreamConfig, StreamKey,
 };
-use verge_model::{Millis, NodeKey, Now, client_id_of};
+use verge_model::{Millis, NodeKey, Now};
+use verge_storage::internal::sent_rows::Limits;
 use verge_storage::outbox_runs::Runs;
 use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::{Batch, LogKey, Store, StoreError};
 
+use self::copies::Copies;
 pub(crate) use self::packing::Route;
 use self::packing::{Job, Packing, Wanted};
+use self::read::{Request, Strip};
 use self::stream::Stream;
-
-/// zstd's level: above it, time grows faster than the batch shrinks.
-const COMPRESSION_LEVEL: i32 = 3;
 
 /// Finished reads that wait for the mesh thread. Further ones wait on their own threads.
 const READS_MAX: usize = 64;
@@ -44,7 +47,7 @@ pub enum UplinkOutput {
         /// The frame.
         frame: Bytes,
     },
-    /// Commit the batch: rows that are in the cloud's table are removed.
+    /// Commit the batch: it removes rows that are in the cloud's table, or changes the copies of sent ones.
     Trim(Batch),
 }
 
@@ -74,6 +77,9 @@ pub struct Uplink {
     peers: BTreeMap<NodeKey, bool>,
     /// Those that take the principal with a row's ClientId.
     with_principals: BTreeSet<NodeKey>,
+    /// The streams of which a peer wants [acknowledged rows](Wish::AllRows) too.
+    rewinders: BTreeSet<(NodeKey, u16)>,
+    copies: Copies,
     packing: Packing,
     /// The time of the latest input, for packing.
     now: Millis,
@@ -93,10 +99,21 @@ impl Uplink {
         store: Arc<dyn Store>,
     ) -> Result<(Self, mpsc::Receiver<RowsRead>), StoreError> {
         let (read, rows) = mpsc::channel(READS_MAX);
-        let (streams, peers, with_principals, packing, now) = <_>::default();
+        let (streams, peers, with_principals, rewinders, copies, packing, now) = <_>::default();
         let runs = Runs::load(&*store)?;
-        let mut this =
-            Self { streams, peers, with_principals, packing, now, runs, section, store, read };
+        let mut this = Self {
+            streams,
+            peers,
+            with_principals,
+            rewinders,
+            copies,
+            packing,
+            now,
+            runs,
+            section,
+            store,
+            read,
+        };
         this.open(UPLINK_STREAM)?;
         for log in this.store.logs()? {
             if let LogKey::Outbox { stream } = log {
@@ -104,6 +121,16 @@ impl Uplink {
             }
         }
         Ok((this, rows))
+    }
+
+    /// Keeps the rows of sinks for this time after they were sent.
+    pub(crate) fn keep_sent(&mut self, age: Duration) {
+        self.copies.limits = Limits { age, bytes: self.section.backlog_bytes_max as u64 };
+    }
+
+    /// The disk is full.
+    pub(crate) fn drop_sent(&mut self, now: Now) {
+        self.copies.clear(now);
     }
 
     /// A node of the cloud tier exists; it holds the outbox until it has taken it.
@@ -124,7 +151,17 @@ impl Uplink {
     /// There is a new bulk link to a node of the cloud tier.
     pub fn handle_link_up(&mut self, peer: NodeKey, now: Now) {
         self.peers.insert(peer, true);
-        self.all().for_each(|stream| stream.handle_link_up(peer, now));
+        self.rewinders.retain(|(it, _)| *it != peer);
+        for number in Vec::from_iter(self.streams.keys().copied()) {
+            self.offer_anew(number, peer, now);
+        }
+    }
+
+    fn offer_anew(&mut self, number: u16, peer: NodeKey, now: Now) {
+        if let Some(Some(stream)) = self.streams.get_mut(&number) {
+            stream.kept_first = self.copies.of(number).and_then(|it| it.first());
+            stream.handle_link_up(peer, now);
+        }
     }
 
     /// Says whether a node of the cloud tier reads principals, before its link is up.
@@ -158,6 +195,13 @@ impl Uplink {
             Err(error) => return tracing::debug!(%from, %error, "uplink frame skipped"),
         };
         let number = frame.stream().stream;
+        if matches!(frame, Frame::Resume { .. }) && self.copies.of(number).is_some() {
+            match tail_of(bytes) {
+                Some(Wish::NewOffer) => return self.offer_anew(number, from, now),
+                Some(Wish::AllRows) => self.rewinders.insert((from, number)),
+                None => self.rewinders.remove(&(from, number)),
+            };
+        }
         if let Some(Some(stream)) = self.streams.get_mut(&number) {
             stream.handle_frame(
                 (from, &frame),
@@ -201,6 +245,10 @@ impl Uplink {
             RowsRead(Done::Packed(job)) => return self.packing.handle_done(job, now.mono),
         };
         self.packing.read_ended(read.peer);
+        if let Some(rows) = &read.rows {
+            let covered = read.from.max(read.run)..=rows.last;
+            self.copies.add(read.stream, covered, rows.bytes.clone(), now);
+        }
         if let Some(Some(stream)) = self.streams.get_mut(&read.stream) {
             stream.handle_rows((read.peer, read.run, read.from), read.rows, now);
         }
@@ -220,6 +268,7 @@ impl Uplink {
     /// Does what is due.
     pub fn handle_timeout(&mut self, now: Now) {
         self.now = now.mono;
+        self.copies.handle_timeout(now);
         self.all().for_each(|stream| stream.handle_timeout(now));
     }
 
@@ -227,7 +276,7 @@ impl Uplink {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {
         let streams = self.streams.values().flatten().filter_map(Stream::poll_timeout);
-        streams.chain(self.packing.poll_timeout()).min()
+        streams.chain(self.packing.poll_timeout()).chain(self.copies.poll_timeout()).min()
     }
 
     /// The streams that wait for their batch to fill, and will look at new rows when that is over.
@@ -242,6 +291,9 @@ impl Uplink {
 
     /// What to do next. Reading begins by itself; its result comes through the receiver.
     pub fn poll_output(&mut self) -> Option<UplinkOutput> {
+        if let Some(batch) = self.copies.poll_writes() {
+            return Some(UplinkOutput::Trim(batch));
+        }
         loop {
             if let Some((peer, frame)) = self.packing.poll_frame(self.now) {
                 return Some(UplinkOutput::Send { peer, frame });
@@ -254,7 +306,10 @@ impl Uplink {
                 return None;
             };
             match output {
-                SenderOutput::Send { peer, frame } => self.packing.push(peer, frame),
+                SenderOutput::Send { peer, frame } => {
+                    let frame = self.with_extent(stream, run.start, frame);
+                    self.packing.push(peer, frame);
+                }
                 SenderOutput::Read { peer, from, rows_max, bytes_max } => {
                     let rows_max = rows_max.min(self.section.batch_rows_max);
                     let bytes_max = bytes_max.min(self.section.batch_bytes_max);
@@ -276,6 +331,16 @@ impl Uplink {
         }
     }
 
+    /// Adds the extent to an offer of a sink's stream, whose run begins at `start`.
+    fn with_extent(&self, number: u16, start: u64, frame: Bytes) -> Bytes {
+        match self.streams.get(&number) {
+            Some(Some(stream)) if number != UPLINK_STREAM && Frame::is_offer(&frame) => {
+                with_tail(&frame, &Extent { start, first: stream.first })
+            }
+            Some(_) | None => frame,
+        }
+    }
+
     fn all(&mut self) -> impl Iterator<Item = &mut Stream> {
         self.streams.values_mut().flatten()
     }
@@ -290,7 +355,11 @@ impl Uplink {
         let name = if number == UPLINK_STREAM {
             Some(DEFAULT_STREAM_NAME.into())
         } else {
-            let rows = self.store.read_log(log, bounds.next.saturating_sub(1), 1, 1)?;
+            let mut rows = self.store.read_log(log, bounds.next.saturating_sub(1), 1, 1)?;
+            let sent = self.copies.load(&*self.store, number)?;
+            if rows.is_empty() {
+                rows = copies::read((sent, &*self.store), 1..u64::MAX, 1, 1)?.0;
+            }
             let Some(Ok(row)) = rows.first().map(|(_, row)| OutboxRecord::decode(row)) else {
                 return Ok(());
             };
@@ -325,102 +394,26 @@ impl Uplink {
     }
 
     fn begin_read(&self, Wanted { peer, stream, from, run, rows_max, bytes_max }: Wanted) {
+        let strip = match stream {
+            UPLINK_STREAM if self.with_principals.contains(&peer) => Strip::Nothing,
+            UPLINK_STREAM => Strip::Principals,
+            _ if self.packing.is_packed(peer) => Strip::Nothing,
+            _ => Strip::Marks,
+        };
+        let sent = self.copies.of(stream).filter(|_| self.rewinders.contains(&(peer, stream)));
         // A peer that has no row of a run asks from 1 on, where the rows of earlier runs are.
-        let (range, run) = (from.max(run.start)..run.end, run.start);
+        let (range, run, log) =
+            (from.max(run.start)..run.end, run.start, LogKey::Outbox { stream });
+        let request = Request { log, range, rows_max, bytes_max, strip, sent: sent.cloned() };
         let (store, done) = (Arc::clone(&self.store), self.read.clone());
-        let strips = stream == UPLINK_STREAM && !self.with_principals.contains(&peer);
         tokio::task::spawn_blocking(move || {
-            let rows = match read_rows(
-                &*store,
-                (LogKey::Outbox { stream }, strips),
-                range,
-                rows_max,
-                bytes_max,
-            ) {
-                Ok(rows) => rows,
-                Err(error) => {
-                    tracing::warn!(from, %error, "outbox cannot be read, will be tried again");
-                    None
-                }
-            };
+            let rows = request.run(&*store).unwrap_or_else(|error| {
+                tracing::warn!(from, %error, "outbox cannot be read, will be tried again");
+                None
+            });
             // The receiver is gone only when the node goes down.
             let _ =
                 done.blocking_send(RowsRead(Done::Read(Read { stream, peer, run, from, rows })));
         });
-    }
-}
-
-/// Reads and compresses rows; `None` if there are none.
-///
-/// They are synced first, whatever their promise: the sequence of a row that a power failure takes is given to
-/// another, which the cloud tier would pass over as one that it has.
-fn read_rows(
-    store: &dyn Store,
-    (log, strips_principals): (LogKey, bool),
-    range: Range<u64>,
-    rows_max: usize,
-    bytes_max: usize,
-) -> Result<Option<EncodedRows>, StoreError> {
-    let mut rows = store.read_log(log, range.start, rows_max, bytes_max)?;
-    // If the outbox's bound has dropped the rest of the range, the batch is empty.
-    let Some(last) = rows.last().map(|(last, _)| (range.end - 1).min(*last)) else {
-        return Ok(None);
-    };
-    rows.retain(|(seq, _)| *seq <= last);
-    for (_, row) in rows.iter_mut().filter(|_| strips_principals) {
-        if let Ok(record) = OutboxRecord::decode(row) {
-            *row = OutboxRecord { client_id: client_id_of(&record.client_id), ..record }.encode();
-        }
-    }
-    store.sync()?;
-    let raw = encode_rows(&rows);
-    let io = |detail: String| StoreError::Io { detail };
-    let raw_len = u32::try_from(raw.len()).map_err(|error| io(error.to_string()))?;
-    let packed =
-        zstd::bulk::compress(&raw, COMPRESSION_LEVEL).map_err(|error| io(error.to_string()))?;
-    let bytes = Bytes::from(packed);
-    Ok(Some(EncodedRows { last, encoding: ENCODING_ZSTD_ROWS, raw_len, bytes }))
-}
-
-#[cfg(test)]
-mod tests {
-    use verge_mesh_proto::uplink::decode_rows;
-    use verge_model::{MessageId, UnixMillis};
-    use verge_storage::MemoryStore;
-    use verge_storage::memory::Crash;
-
-    use super::*;
-
-    const LOG: LogKey = LogKey::Outbox { stream: UPLINK_STREAM };
-
-    #[test]
-    fn rows_are_read_in_order_and_unpack_as_written() {
-        let store = MemoryStore::new(&"r-1".parse().unwrap(), 7);
-        let mut batch = Batch::new();
-        let record = |seq| OutboxRecord {
-            id: MessageId { node: NodeKey(1), incarnation: 1, seq },
-            published_at: UnixMillis(seq),
-            client_id: "v".into(),
-            topic: "a".into(),
-            qos: 1,
-            payload: Bytes::from_static(b"x"),
-        };
-        for seq in 1..=5 {
-            batch.append_outbox(UPLINK_STREAM, &record(seq));
-        }
-        store.commit(&[batch], false).unwrap();
-        let read = read_rows(&store, (LOG, false), 2..9, 3, 1 << 20).unwrap().unwrap();
-        assert_eq!(read.last, 4);
-        let raw = zstd::bulk::decompress(&read.bytes, read.raw_len as usize).unwrap();
-        let rows = decode_rows(&raw, 2, 4).unwrap();
-        assert_eq!(rows, [2, 3, 4].map(|seq| (seq, record(seq))));
-        assert_eq!(read_rows(&store, (LOG, false), 6..9, 3, 1 << 20).unwrap(), None);
-
-        let disk = store.durable_copy(Crash::Power);
-        let store = MemoryStore::open(disk, &store.identity().node_id, 7).unwrap();
-        assert!(
-            store.log_bounds(LOG).unwrap().next > read.last,
-            "what has left is not numbered again"
-        );
     }
 }

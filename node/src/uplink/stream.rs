@@ -29,7 +29,9 @@ pub(super) struct Stream {
     /// The nodes of the cloud tier, and whether each has a link.
     peers: BTreeMap<NodeKey, bool>,
     /// The first row that is not trimmed.
-    first: u64,
+    pub(super) first: u64,
+    /// The first row of which there is a copy.
+    pub(super) kept_first: Option<u64>,
     /// The end of the log as the outlets know it, and as it is.
     pub(super) told: u64,
     pub(super) next: u64,
@@ -66,6 +68,7 @@ impl Stream {
             is_for_all,
             peers: BTreeMap::new(),
             first,
+            kept_first: None,
             told: next,
             next,
             tell_at: None,
@@ -83,6 +86,10 @@ impl Stream {
     }
 
     pub(super) fn handle_link_up(&mut self, peer: NodeKey, now: Now) {
+        if self.kept_first.is_some() {
+            // Its store may have lost what it has acknowledged.
+            self.outlets().for_each(|outlets| outlets.forget_peer(peer));
+        }
         self.add_peer(peer);
         self.handle_link_down(peer);
         self.peers.insert(peer, true);
@@ -192,6 +199,7 @@ impl Stream {
     /// Offers each linked peer the first run that it lacks, and stops offering it those before.
     fn offer(&mut self, now: Now) {
         let last = self.parts.len() - 1 - usize::from(self.joins_until.is_some());
+        let first = self.kept_first.map_or(self.first, |kept| kept.min(self.first));
         for peer in self.peers.iter().filter(|(_, is_linked)| **is_linked).map(|(peer, _)| *peer) {
             let lacks = |at: &usize| {
                 let (part, end) = (&self.parts[*at], self.parts[at + 1].run.first);
@@ -200,7 +208,7 @@ impl Stream {
                     .senders()
                     .find(|(it, _)| *it == peer)
                     .map_or(0, |(_, it)| it.acked());
-                (acked + 1).max(self.first).max(part.run.first) < end
+                (acked + 1).max(first).max(part.run.first) < end
             };
             let due = (0..last).find(lacks).unwrap_or(last);
             if self.parts[due].offered.insert(peer) {

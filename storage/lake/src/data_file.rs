@@ -49,7 +49,7 @@ impl DataFile {
         }
     }
 
-    /// A file that this process wrote.
+    /// A file that a commit adds.
     pub(crate) fn of_add(add: &Add) -> Self {
         let text = add.stats.as_deref().unwrap_or_default();
         let rows = serde_json::from_str::<Statistics>(text).map_or(1, |stats| stats.rows);
@@ -58,7 +58,7 @@ impl DataFile {
             bytes: u64::try_from(add.size).unwrap_or(0),
             rows: rows.max(1),
             written_at: u64::try_from(add.modification_time).unwrap_or(0),
-            deletion_vector: None,
+            deletion_vector: add.deletion_vector.clone().map(Box::new),
         }
     }
 

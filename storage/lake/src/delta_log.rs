@@ -1,15 +1,16 @@
-//! Appends entries to a table's Delta log.
+//! Appends and reads entries of a table's Delta log.
 //!
 //! The commit builder of `deltalake` lists the log and rebuilds the file list for every commit, so
 //! its cost grows with the table. A commit here takes three requests, whatever the table's age.
 
 use bytes::Bytes;
+use deltalake::kernel::Action;
 use deltalake::logstore::commit_uri_from_version;
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 use serde::Deserialize;
 
-use crate::table::TableError;
+use crate::table::{TableError, failed};
 
 /// The log's directory in a table.
 pub(crate) const LOG: &str = "_delta_log";
@@ -47,6 +48,20 @@ pub(crate) async fn append(
         return Err(TableError::Conflict);
     }
     Ok(())
+}
+
+/// The actions of an entry, if it exists.
+pub(crate) async fn read(
+    store: &dyn ObjectStore,
+    version: u64,
+) -> Result<Option<Vec<Action>>, TableError> {
+    let text = match store.get(&commit_uri_from_version(Some(version))).await {
+        Ok(found) => found.bytes().await?,
+        Err(Error::NotFound { .. }) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    let actions = serde_json::Deserializer::from_slice(&text).into_iter();
+    actions.collect::<Result<_, _>>().map(Some).map_err(failed)
 }
 
 /// The version that `_last_checkpoint` names. Like readers, this ignores a malformed file.

@@ -19,6 +19,7 @@ pub mod query;
 #[cfg(feature = "delta")]
 pub mod rule_sink;
 pub mod schema;
+mod shape;
 mod table;
 pub mod tables;
 #[cfg(test)]

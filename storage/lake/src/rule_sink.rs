@@ -19,7 +19,8 @@ use verge_sinks::sink::{Columns, DEAD_LETTERS, Failure, Progress, Row, SETTLED_L
 use self::column::{Kind, name_of};
 use crate::lake::LakeError;
 use crate::schema::{PARTITION_COLUMN, RULE_TIME_COLUMN};
-use crate::table::{Shape, TableError};
+use crate::shape::Shape;
+use crate::table::TableError;
 use crate::tables::{Locked, Tables};
 
 /// Most columns of a table. It bounds what payloads with ever new fields can add.

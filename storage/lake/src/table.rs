@@ -1,8 +1,8 @@
 //! One open Delta table: a loaded snapshot, and this process's commits on top of it.
 //!
 //! Every commit is a compare-and-swap on the version. If another writer was first, or the outcome
-//! is unknown, the table becomes stale and is loaded again. So all commits after the snapshot are
-//! this process's own, and the watermarks and live files kept here are exact.
+//! is unknown, the table becomes stale, and catches up or is loaded again. So all commits after the
+//! snapshot have been seen here, and the watermarks and live files kept here are exact.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -12,8 +12,7 @@ use deltalake::arrow::array::RecordBatch;
 use deltalake::errors::DeltaTableError;
 use deltalake::kernel::transaction::{CommitData, PROTOCOL};
 use deltalake::kernel::{
-    Action, Add, DataType, Metadata, MetadataExt, StructField, StructType, Transaction,
-    cast_record_batch,
+    Action, Add, Metadata, MetadataExt, StructField, StructType, Transaction, cast_record_batch,
 };
 use deltalake::parquet::basic::{Compression, ZstdLevel};
 use deltalake::parquet::file::properties::WriterProperties;
@@ -26,7 +25,8 @@ use verge_runtime::clock::wall;
 use crate::data_file::{DataFile, DataFiles};
 use crate::delta_log;
 use crate::lake::one_line;
-use crate::schema::{PARTITION_COLUMN, RULE_TIME_COLUMN, TableBuilder, delta_columns};
+use crate::schema::{PARTITION_COLUMN, TableBuilder, delta_columns};
+use crate::shape::Shape;
 
 /// Commits between checkpoints.
 pub(crate) const CHECKPOINT_COMMITS: u64 = 100;
@@ -49,50 +49,6 @@ pub(crate) enum TableError {
     /// Anything else, in one line.
     #[error("{0}")]
     Failed(String),
-}
-
-/// What a table holds. Its description says which.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shape {
-    /// Whole messages, in the columns of [`schema`](crate::schema).
-    Messages,
-    /// The rows of rules, in columns that are added as they come.
-    Rows,
-}
-
-impl Shape {
-    /// The description of a table that `verge-cloud` created.
-    pub(crate) const fn description(self) -> &'static str {
-        match self {
-            Self::Messages => "publications selected by uplinks of Verge nodes",
-            Self::Rows => "rows of the SQL rules of Verge nodes",
-        }
-    }
-
-    /// The columns of a new table.
-    pub(crate) fn columns(self) -> Vec<StructField> {
-        match self {
-            Self::Messages => delta_columns(),
-            Self::Rows => vec![
-                StructField::new(PARTITION_COLUMN, DataType::DATE, false),
-                StructField::new(RULE_TIME_COLUMN, DataType::TIMESTAMP, false),
-            ],
-        }
-    }
-
-    pub(crate) fn of(metadata: &Metadata) -> Self {
-        if metadata.description() == Some(Self::Rows.description()) {
-            Self::Rows
-        } else {
-            Self::Messages
-        }
-    }
-
-    /// Refuses a table of another shape.
-    pub(crate) fn require(self, metadata: &Metadata) -> Result<(), TableError> {
-        let other = || failed(format!("the table does not hold {}", self.description()));
-        (Self::of(metadata) == self).then_some(()).ok_or_else(other)
-    }
 }
 
 /// An open table.
@@ -145,6 +101,10 @@ impl Table {
             table.add_columns(delta_columns()).await?;
         }
         Ok(table)
+    }
+
+    pub(crate) fn shape(&self) -> Shape {
+        Shape::of(&self.metadata)
     }
 
     pub(crate) fn require(&self, shape: Shape) -> Result<(), TableError> {
@@ -222,6 +182,25 @@ impl Table {
         }
         self.commit(actions, operation).await?;
         Ok(true)
+    }
+
+    /// Applies the commits of other writers after a [`TableError::Conflict`]. Unlike loading, this
+    /// keeps pace with a writer that commits often. The table stays stale if it cannot.
+    pub(crate) async fn catch_up(&mut self) -> Result<(), TableError> {
+        let store = self.base.object_store();
+        // Entries below a checkpoint may have been trimmed.
+        if delta_log::last_checkpoint(&*store).await? > Some(self.version) {
+            return Ok(());
+        }
+        let began_at = self.version;
+        while let Some(actions) = delta_log::read(&*store, self.version + 1).await? {
+            if actions.iter().any(|it| matches!(it, Action::Metadata(_) | Action::Protocol(_))) {
+                return Ok(());
+            }
+            self.apply(&actions);
+        }
+        self.stale = self.version == began_at;
+        Ok(())
     }
 
     /// Commits the table properties that differ.
@@ -349,20 +328,33 @@ impl Table {
         if actions.iter().any(adds_overdue_file) {
             return Err(failed("a data file waited too long for its commit and may be vacuumed"));
         }
-        let data = CommitData::new(actions, operation, HashMap::new(), Vec::new());
+        // Tells other engines that the commit depends on no row, so their deletes need not fail.
+        let is_append = matches!(operation, DeltaOperation::Write { .. });
+        let info = HashMap::from([("isBlindAppend".to_owned(), is_append.into())]);
+        let data = CommitData::new(actions, operation, info, Vec::new());
         let (store, entry) = (self.base.object_store(), data.get_bytes().map_err(failed)?);
         delta_log::append(&*store, self.version, entry).await?;
+        self.apply(&data.actions);
+        self.stale = false;
+        Ok(())
+    }
+
+    /// Moves to the next version. A commit can remove a file and add it with a deletion vector.
+    fn apply(&mut self, actions: &[Action]) {
         self.version += 1;
-        for action in &data.actions {
-            if let Action::Add(add) = action {
-                self.files.insert(add.path.clone(), DataFile::of_add(add));
-            } else if let Action::Remove(remove) = action {
+        for action in actions {
+            if let Action::Remove(remove) = action {
                 self.files.remove(&remove.path);
                 self.removed_since_checkpoint += 1;
             }
         }
-        self.stale = false;
-        Ok(())
+        for action in actions {
+            if let Action::Add(add) = action {
+                self.files.insert(add.path.clone(), DataFile::of_add(add));
+            } else if let Action::Txn(txn) = action {
+                self.marks.insert(txn.app_id.clone(), u64::try_from(txn.version).unwrap_or(0));
+            }
+        }
     }
 }
 

@@ -7,19 +7,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use deltalake::checkpoints::create_checkpoint;
-use deltalake::kernel::{Metadata, Snapshot};
+use deltalake::kernel::{Add, Metadata, Snapshot};
 use deltalake::operations::create::CreateBuilder;
-use deltalake::protocol::SaveMode;
+use deltalake::protocol::{DeltaOperation, SaveMode};
 use deltalake::{DeltaTable, DeltaTableError, TableProperty};
 use futures::FutureExt;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMappedMutexGuard, OwnedMutexGuard};
+use verge_model::UnixMillis;
+use verge_runtime::clock::wall;
 
+use crate::data_file::DataFiles;
 use crate::lake::{Lake, load};
 use crate::schema::{PARTITION_COLUMN, RULE_TIME_COLUMN};
-use crate::table::{CHECKPOINT_COMMITS, Shape, Table, TableError};
+use crate::shape::{self, ISOLATION_LEVEL, ISOLATION_PROPERTY, SHAPE_PROPERTY, Shape};
+use crate::table::{CHECKPOINT_COMMITS, Table, TableError, failed};
 
 /// Attempts at one commit while other writers are faster.
 pub(crate) const CONFLICTS_MAX: u32 = 8;
+
+/// The same for a change of files, which has to get in between the commits of ingestion.
+const REPLACE_CONFLICTS_MAX: u32 = 64;
 
 /// Columns whose least and greatest value are kept for each file; payloads would fill the log.
 const STATISTICS_COLUMNS: &str =
@@ -86,6 +93,27 @@ impl Tables {
         Ok(OwnedMutexGuard::map(guard, move |slot| slot.insert(table)))
     }
 
+    /// Commits a change of files. Returns false if another writer changed one of `old` first.
+    pub(crate) async fn replace(
+        &self,
+        name: &str,
+        (old, new): (&DataFiles, &[Add]),
+        operation: DeltaOperation,
+        now: UnixMillis,
+    ) -> Result<bool, TableError> {
+        for _ in 0..REPLACE_CONFLICTS_MAX {
+            let mut table = self.lock(name).await?;
+            // The grace period starts at the commit, which can be long after the work began.
+            let now = UnixMillis(now.0.max(wall().0));
+            match table.replace(old, new, operation.clone(), now).await {
+                // After a failure the table is stale, and is loaded again.
+                Err(TableError::Conflict) => drop(table.catch_up().await),
+                done @ (Ok(_) | Err(TableError::Failed(_))) => return done,
+            }
+        }
+        Err(TableError::Conflict)
+    }
+
     /// Writes a checkpoint of the latest version, without holding the table's lock.
     pub(crate) async fn checkpoint(&self, name: &str) -> Result<(), TableError> {
         let unloaded = self.lock(name).await?.unloaded();
@@ -96,15 +124,19 @@ impl Tables {
         Ok(())
     }
 
+    /// Whether the lake has a table of this name, and upkeep may change it.
+    pub(crate) async fn has(&self, name: &str) -> Result<bool, TableError> {
+        let names = self.lake.tables().await.map_err(failed)?;
+        Ok(names.iter().any(|it| it == name) && self.is_ours(name).await?)
+    }
+
     /// Whether upkeep may change a table. A lake can also hold tables of other tools, and copies.
     pub(crate) async fn is_ours(&self, name: &str) -> Result<bool, TableError> {
         let is_known = self.registry().opened.contains(name);
         if is_known {
             return Ok(true);
         }
-        let metadata = self.metadata(name).await?;
-        let description = Shape::of(&metadata).description();
-        Ok(metadata.name() == Some(name) && metadata.description() == Some(description))
+        Ok(shape::is_ours(&self.metadata(name).await?, name))
     }
 
     /// Checks the shape of an existing table, and changes nothing.
@@ -181,6 +213,11 @@ async fn load_or_create(
             .with_comment(shape.description())
             .with_columns(shape.columns())
             .with_partition_columns([PARTITION_COLUMN])
+            .with_raise_if_key_not_exists(false)
+            .with_configuration([
+                (SHAPE_PROPERTY, Some(shape.name())),
+                (ISOLATION_PROPERTY, Some(ISOLATION_LEVEL)),
+            ])
             .with_configuration_property(
                 TableProperty::CheckpointInterval,
                 Some(CHECKPOINT_COMMITS.to_string()),

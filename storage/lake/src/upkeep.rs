@@ -3,7 +3,8 @@
 //! | step | effect | when |
 //! |---|---|---|
 //! | [`clean`] | deletes unused data files and old log entries | every quarter of the grace period |
-//! | retention | removes days older than `lake.retention` | every round |
+//! | retention | removes days older than the table's retention | every round |
+//! | [`letters`] | the same for dead letters that are settled | with each cleaning |
 //! | compaction ([`plan`], [`rewrite`]) | merges small files | every round |
 //! | checkpoint | sums up the log, with every watermark | every 100 commits |
 //!
@@ -13,8 +14,13 @@
 #[cfg(test)]
 mod bench;
 mod clean;
+mod delete;
+#[doc(hidden)]
+pub mod erase;
 mod history;
+mod letters;
 mod plan;
+mod read;
 mod rewrite;
 #[cfg(test)]
 mod tests;
@@ -25,18 +31,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use deltalake::kernel::Add;
 use deltalake::protocol::DeltaOperation;
 use futures::FutureExt;
 use tokio::sync::watch;
+use verge_config::internal::AddedLake;
 use verge_config::sections::LakeSection;
 use verge_mesh_proto::uplink::is_stream_name;
 use verge_model::UnixMillis;
 use verge_runtime::clock::wall;
+use verge_sinks::sink::{DEAD_LETTERS, SETTLED_LETTERS};
 
 use self::rewrite::Rewritten;
 use crate::commit::SinkCounters;
-use crate::data_file::DataFiles;
 use crate::table::{TableError, UNCOMMITTED_AGE, failed};
 use crate::tables::{CONFLICTS_MAX, Tables};
 
@@ -66,6 +72,7 @@ pub struct Upkeep {
     tables: Arc<Tables>,
     counters: Arc<SinkCounters>,
     stop: watch::Receiver<bool>,
+    by_table: watch::Receiver<AddedLake>,
     /// When the last cleaning began, and with which settings.
     cleaned: Option<(UnixMillis, Settings)>,
     /// Tables with work left from the last round.
@@ -82,7 +89,15 @@ impl Upkeep {
         stop: watch::Receiver<bool>,
     ) -> Self {
         let (unfinished, unreadable) = (BTreeSet::new(), BTreeSet::new());
-        Self { tables, counters, stop, cleaned: None, unfinished, unreadable }
+        let by_table = watch::channel(AddedLake::default()).1;
+        Self { tables, counters, stop, by_table, cleaned: None, unfinished, unreadable }
+    }
+
+    /// Follows `[[lake.tables]]`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_tables(self, by_table: watch::Receiver<AddedLake>) -> Self {
+        Self { by_table, ..self }
     }
 
     /// Runs until `stop` is true. The first round starts at once.
@@ -97,6 +112,7 @@ impl Upkeep {
             tokio::select! {
                 _ = stop.changed() => return,
                 Ok(()) = section.changed() => self.unreadable.clear(),
+                Ok(()) = self.by_table.changed() => self.cleaned = None,
                 () = self.tables.crowded() => {}
                 () = tokio::time::sleep(settings.interval) => {}
             }
@@ -161,8 +177,12 @@ impl Upkeep {
             }
         }
         let mut has_more = false;
-        if let Some(retention) = settings.retention {
-            let expired = self.expire(name, retention, now).await;
+        if let Some(retention) = self.retention(name, settings) {
+            let expired = match name {
+                DEAD_LETTERS | SETTLED_LETTERS if !cleans => Ok(false),
+                DEAD_LETTERS => self.expire_letters(retention, now).await.map(|()| false),
+                _ => self.expire(name, retention, now).await,
+            };
             has_more = self.report(name, expired) == Some(true);
         }
         if !has_more {
@@ -182,6 +202,12 @@ impl Upkeep {
             self.tables.checkpoint(name).await?;
         }
         Ok(())
+    }
+
+    fn retention(&self, name: &str, settings: Settings) -> Option<Duration> {
+        let by_table = self.by_table.borrow();
+        let own = by_table.tables.iter().find(|table| table.name == name);
+        own.map_or(settings.retention, |table| table.retention.0.0)
     }
 
     /// Checkpoints keep a tombstone for as long as the table's property says, 7 days by default.
@@ -206,18 +232,32 @@ impl Upkeep {
         now: UnixMillis,
     ) -> Result<bool, TableError> {
         for _ in 0..STEPS_PER_ROUND {
-            let files = plan::expired(self.tables.lock(name).await?.files(), retention, now);
+            let mut files = plan::expired(self.tables.lock(name).await?.files(), retention, now);
+            if name == SETTLED_LETTERS {
+                letters::keep_needed(&self.tables, &mut files).await?;
+            }
             if files.is_empty() || self.is_stopping() {
                 return Ok(false);
             }
             let operation = DeltaOperation::Delete { predicate: None };
-            if self.replace(name, &files, &[], operation, now).await? {
-                let rows: u64 = files.values().map(|file| file.rows).sum();
-                self.counters.upkeep.rows_expired.fetch_add(rows, Ordering::Relaxed);
-                tracing::info!(table = name, rows, "deleted rows older than lake.retention");
+            if self.tables.replace(name, (&files, &[]), operation, now).await? {
+                self.count_expired(name, files.values().map(|file| file.rows).sum());
             }
         }
         Ok(true)
+    }
+
+    async fn expire_letters(&self, retention: Duration, now: UnixMillis) -> Result<(), TableError> {
+        let rows = letters::expire(&self.tables, retention, now).await?;
+        if rows > 0 {
+            self.count_expired(DEAD_LETTERS, rows);
+        }
+        Ok(())
+    }
+
+    fn count_expired(&self, table: &str, rows: u64) {
+        self.counters.upkeep.rows_expired.fetch_add(rows, Ordering::Relaxed);
+        tracing::info!(table, rows, "deleted rows older than lake.retention");
     }
 
     /// Merges small files for one turn, which ends at [`plan::MERGE_BYTES_MAX`] in total so that
@@ -245,7 +285,7 @@ impl Upkeep {
             let target_size = plan::MERGE_BYTES_MAX as i64;
             let operation = DeltaOperation::Optimize { predicate: None, target_size };
             let bytes: u64 = merge.files.values().map(|file| file.bytes).sum();
-            if self.replace(name, &merge.files, &new, operation, now).await? {
+            if self.tables.replace(name, (&merge.files, &new), operation, now).await? {
                 self.counters.upkeep.compactions.fetch_add(1, Ordering::Relaxed);
                 self.counters.upkeep.bytes_compacted.fetch_add(bytes, Ordering::Relaxed);
                 tracing::debug!(table = name, files = merge.files.len(), bytes, "compacted");
@@ -256,27 +296,6 @@ impl Upkeep {
             }
         }
         Ok(true)
-    }
-
-    /// Commits a change of files. Returns false if another writer changed one of `old` first.
-    async fn replace(
-        &self,
-        name: &str,
-        old: &DataFiles,
-        new: &[Add],
-        operation: DeltaOperation,
-        now: UnixMillis,
-    ) -> Result<bool, TableError> {
-        for _ in 0..CONFLICTS_MAX {
-            let mut table = self.tables.lock(name).await?;
-            // The grace period starts at the commit, which can be long after the round began.
-            match table.replace(old, new, operation.clone(), UnixMillis(now.0.max(wall().0))).await
-            {
-                Err(TableError::Conflict) => {}
-                done @ (Ok(_) | Err(TableError::Failed(_))) => return done,
-            }
-        }
-        Err(TableError::Conflict)
     }
 
     /// Logs and counts a failure.

@@ -6,6 +6,7 @@
 mod producer;
 mod progress;
 mod record;
+mod topics;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,12 +19,18 @@ use rdkafka::client::DefaultClientContext;
 use rdkafka::error::KafkaError;
 use rdkafka::metadata::Metadata;
 use verge_config::dataflow::SinkSection;
+use verge_config::internal::AddedSink;
 use verge_connect::kafka::{client_config, reach};
+use verge_rules::delivery::Faults;
 use verge_runtime::clock::{instant, wall};
 
 use self::producer::Producer;
 use self::record::Layout;
+use self::topics::{BATCH_OVERHEAD, Topics};
 use crate::sink::{Failure, PROGRESS, Progress, Row, Sink, each};
+
+/// librdkafka's default of `batch.size`.
+const BATCH_BYTES: usize = 1_000_000;
 
 struct Kafka {
     client: ClientConfig,
@@ -31,6 +38,9 @@ struct Kafka {
     progress_topic: Arc<str>,
     timeout: Duration,
     layout: Layout,
+    topics: Topics,
+    /// The producer's `batch.size`.
+    batch_bytes: usize,
     /// Locked by the thread that connects, which can outlive its attempt.
     reader: Arc<Mutex<progress::Reader>>,
     session: Option<Session>,
@@ -44,6 +54,16 @@ struct Session {
 
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
 pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sink>, String> {
+    open_with(section, &AddedSink::default(), password)
+}
+
+/// The same with the added keys.
+#[doc(hidden)]
+pub fn open_with(
+    section: &SinkSection,
+    added: &AddedSink,
+    password: Option<&str>,
+) -> Result<Box<dyn Sink>, String> {
     let mut options = section.options.clone();
     let transactional_id =
         options.remove("transactional.id").unwrap_or(format!("verge-{}", section.name));
@@ -54,12 +74,15 @@ pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sin
         return Err(format!("options: {key}: transactions need all"));
     }
     let account = (section.username.as_deref(), password);
+    let client = client_config(&section.brokers, account, section.ca_file.as_deref(), &options)?;
     Ok(Box::new(Kafka {
-        client: client_config(&section.brokers, account, section.ca_file.as_deref(), &options)?,
+        topics: Topics::new(client.clone(), section.timeout.0.0 / 8),
+        batch_bytes: client.get("batch.size").and_then(|it| it.parse().ok()).unwrap_or(BATCH_BYTES),
+        client,
         transactional_id,
         progress_topic: format!("{PROGRESS}_{}", section.name).into(),
         timeout: section.timeout.0.0,
-        layout: Layout::of(section).map_err(|error| format!("topic: {error}"))?,
+        layout: Layout::of(section, added).map_err(|error| format!("topic: {error}"))?,
         reader: Arc::default(),
         session: None,
     }))
@@ -91,10 +114,11 @@ impl Kafka {
             self.create_progress_topic().await?;
         }
         let (client, id) = (self.client.clone(), self.transactional_id.clone());
+        let batch_bytes = self.batch_bytes;
         let (topic, reader) = (Arc::clone(&self.progress_topic), Arc::clone(&self.reader));
         let connect = move || {
             let mut reader = reader.lock().unwrap_or_else(PoisonError::into_inner);
-            let producer = Producer::open(client.clone(), &id, end)?;
+            let producer = Producer::open(client.clone(), &id, batch_bytes, end)?;
             Ok(Session { progress: reader.read((client, &topic), &producer, end)?, producer })
         };
         blocking(connect)
@@ -169,6 +193,16 @@ impl Sink for Kafka {
     async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure> {
         let (end, now) = (self.deadline(), wall().0);
         let mut records = each(rows, |row| self.layout.record(row, now))?;
+        let faults = self.topics.judge(&mut records, now).await;
+        if !faults.is_empty() {
+            return Err(Failure::At(Faults::all(faults)));
+        }
+        let batch_bytes =
+            self.topics.batch_bytes_max().map(|it| it.saturating_sub(BATCH_OVERHEAD).max(1));
+        if let Some(smaller) = batch_bytes.filter(|it| *it < self.batch_bytes) {
+            self.batch_bytes = smaller;
+            self.disconnect();
+        }
         let mut session = self.take_session(end).await?;
         let (steps, topic) = (progress.to_vec(), Arc::clone(&self.progress_topic));
         let is_fixed = self.layout.fixed_topic.is_some();
@@ -188,6 +222,9 @@ impl Sink for Kafka {
         };
         let (outcome, session) = blocking(move || (write(&mut session), session)).await?;
         self.session = Some(session);
+        if outcome.is_err() {
+            self.topics.doubt();
+        }
         outcome
     }
 

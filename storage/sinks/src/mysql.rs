@@ -1,17 +1,20 @@
 //! MySQL and MariaDB, exactly once with InnoDB: rows and progress are one transaction.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable as _;
 use verge_config::dataflow::SinkSection;
+use verge_config::internal::AddedSink;
 use verge_connect::mysql::{Connector, marker};
 use verge_rules::Value;
 
 use crate::sink::{
-    Columns, Failure, PROGRESS, Progress, Row, Savepoints, Sink, Statement, cell, quoted,
+    Columns, Failure, PROGRESS, Progress, Row, Savepoints, Sink, Statement, Upsert, cell, quoted,
     quoted_table,
 };
-use crate::table::Table;
+use crate::table::{Table, are_alike};
 
 /// Most rows and bytes of one INSERT.
 const INSERT_MAX: (usize, usize) = (256, 1 << 20);
@@ -34,12 +37,17 @@ const UNFIT_ENGINE: &str =
     "SELECT engine FROM information_schema.tables JOIN information_schema.engines USING (engine)
     WHERE transactions = 'NO' AND table_schema = COALESCE(?, DATABASE()) AND table_name = ?";
 
+/// The columns of each unique index of a table.
+const UNIQUE_INDEXES: &str = "SELECT GROUP_CONCAT(column_name) FROM information_schema.statistics
+    WHERE non_unique = 0 AND table_schema = COALESCE(?, DATABASE()) AND table_name = ? GROUP BY index_name";
+
 struct Mysql {
     /// The table that rows go to, without quotes, as far as it is known.
     target: String,
     connector: Connector,
     table: String,
     columns: Columns,
+    upsert: Option<Upsert>,
     statement: Option<Statement>,
     connection: Option<Conn>,
     in_transaction: bool,
@@ -47,12 +55,23 @@ struct Mysql {
 
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
 pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sink>, String> {
+    open_with(section, &AddedSink::default(), password)
+}
+
+/// The same with the added keys.
+#[doc(hidden)]
+pub fn open_with(
+    section: &SinkSection,
+    added: &AddedSink,
+    password: Option<&str>,
+) -> Result<Box<dyn Sink>, String> {
     let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
     Ok(Box::new(Mysql {
         target: section.sql.as_deref().map(target_of).or(section.table.clone()).unwrap_or_default(),
         connector,
         table: quoted_table(section, '`'),
         columns: Columns::of(section)?,
+        upsert: Upsert::of(added),
         statement: section.sql.as_deref().map(|sql| Statement::of(sql, marker)).transpose()?,
         connection: None,
         in_transaction: false,
@@ -101,7 +120,11 @@ impl Sink for Mysql {
         let probe = format!("INSERT INTO {} ({}) VALUES ({markers})", self.table, names.join(", "));
         let sql = self.statement.as_ref().map_or(probe, |statement| statement.text.clone());
         let connection = connected(&mut self.connection, (&self.connector, &self.target)).await?;
-        Ok(connection.prep(sql).await.map(drop)?)
+        connection.prep(sql).await?;
+        match &self.upsert {
+            Some(upsert) => require_key(connection, &self.target, upsert).await,
+            None => Ok(()),
+        }
     }
 
     async fn progress(&mut self, log: &str) -> Result<Option<u64>, Failure> {
@@ -111,7 +134,9 @@ impl Sink for Mysql {
             Err(mysql_async::Error::Server(error)) if error.code == NO_SUCH_TABLE => {
                 let columns = "log varbinary(255) PRIMARY KEY, seq bigint unsigned NOT NULL";
                 connection
-                    .query_drop(format!("CREATE TABLE {PROGRESS} ({columns}) ENGINE = InnoDB"))
+                    .query_drop(format!(
+                        "CREATE TABLE IF NOT EXISTS {PROGRESS} ({columns}) ENGINE = InnoDB"
+                    ))
                     .await?;
                 connection.exec_drop(&insert, (log,)).await?;
             }
@@ -201,13 +226,49 @@ impl Mysql {
                     transaction.exec_drop(&statement.text, parameters).await?;
                 }
             }
-            None => insert(transaction, &self.table, self.columns.table(rows)?).await?,
+            None if rows.is_empty() => {}
+            None => {
+                let values = self.columns.table(rows)?;
+                if let Some(upsert) = &self.upsert {
+                    upsert.check(&values)?;
+                    require_key(transaction, &self.target, upsert).await?;
+                }
+                insert(transaction, &self.table, &values, self.upsert.as_ref()).await?;
+            }
         }
         Ok(())
     }
 }
 
-async fn insert(transaction: &mut Conn, table: &str, values: Table) -> Result<(), Failure> {
+/// Without that index, rows would be added where they should replace others.
+async fn require_key(connection: &mut Conn, target: &str, upsert: &Upsert) -> Result<(), Failure> {
+    let names = target.split_once('.').map_or((None, target), |(db, table)| (Some(db), table));
+    let sorted = |names: Vec<&str>| BTreeSet::from_iter(names.into_iter().map(str::to_lowercase));
+    let wanted = sorted(upsert.key.iter().map(String::as_str).collect());
+    let indexes: Vec<String> = connection.exec(UNIQUE_INDEXES, names).await?;
+    match indexes.iter().any(|it| sorted(it.split(',').collect()) == wanted) {
+        true => Ok(()),
+        false => Err(Failure::Unavailable(format!(
+            "{target} has no unique index on the columns of upsert"
+        ))),
+    }
+}
+
+/// Assignments see those before them, so the order is the last.
+fn on_duplicate(upsert: &Upsert, names: &[&str]) -> String {
+    let order = quoted(&upsert.order, '`');
+    let changes = upsert.replaced(names).map(|name| {
+        format!("{0} = IF({order} > VALUES({order}), {0}, VALUES({0}))", quoted(name, '`'))
+    });
+    format!(" ON DUPLICATE KEY UPDATE {}", Vec::from_iter(changes).join(", "))
+}
+
+async fn insert(
+    transaction: &mut Conn,
+    table: &str,
+    values: &Table,
+    upsert: Option<&Upsert>,
+) -> Result<(), Failure> {
     let (names, rows) = (&values.names, Vec::from_iter(values.rows()));
     let rows_max = INSERT_MAX.0.min(PARAMETERS_MAX / names.len().max(1));
     let names = names.iter().map(|name| quoted(name, '`')).collect::<Vec<_>>().join(", ");
@@ -220,8 +281,12 @@ async fn insert(transaction: &mut Conn, table: &str, values: Table) -> Result<()
         }
         let markers = row.iter().map(|it| if *it == Value::Undefined { "DEFAULT" } else { "?" });
         tuples.push(format!("({})", Vec::from_iter(markers).join(", ")));
-        if tuples.len() >= rows_max || bytes >= INSERT_MAX.1 || index + 1 == rows.len() {
-            let sql = format!("INSERT INTO {table} ({names}) VALUES {}", tuples.join(", "));
+        let goes_on =
+            rows.get(index + 1).is_some_and(|next| upsert.is_none() || are_alike(row, next));
+        if tuples.len() >= rows_max || bytes >= INSERT_MAX.1 || !goes_on {
+            let change =
+                upsert.map(|it| on_duplicate(it, &values.names_of(row))).unwrap_or_default();
+            let sql = format!("INSERT INTO {table} ({names}) VALUES {}{change}", tuples.join(", "));
             transaction.exec_drop(sql, std::mem::take(&mut parameters)).await?;
             (tuples, bytes) = (Vec::new(), 0);
         }

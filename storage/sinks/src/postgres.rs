@@ -15,11 +15,13 @@ use tokio_postgres::Client;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::Type;
 use verge_config::dataflow::SinkSection;
+use verge_config::internal::AddedSink;
 use verge_connect::postgres::{Connection, Connector, marker};
 
-use self::target::{PreparedCopy, Target};
+use self::target::{PreparedCopy, Target, upsert_statement};
 use crate::sink::{
-    Columns, Failure, PROGRESS, Progress, Row, Savepoints, Sink, Statement, quoted, quoted_table,
+    Columns, Failure, PROGRESS, Progress, Row, Savepoints, Sink, Statement, Upsert, quoted,
+    quoted_table,
 };
 
 /// Why the account cannot write to the table `$1` with its progress in `$2`, or NULL.
@@ -37,6 +39,9 @@ END";
 const END_ABANDONED: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
     WHERE application_name = left($1, 63) AND usename = session_user AND datname = current_database()
     AND wait_event_type = 'Client' AND xact_start < now() - interval '3 seconds'";
+
+/// Under `off`, a crash of the server takes rows that it has confirmed. Any other value is at least as safe as `local`.
+const COMMIT_SYNCHRONOUSLY: &str = "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'";
 
 struct Postgres {
     /// The `application_name` of its transactions.
@@ -56,10 +61,20 @@ struct Transaction {
 
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
 pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sink>, String> {
+    open_with(section, &AddedSink::default(), password)
+}
+
+/// The same with the added keys.
+#[doc(hidden)]
+pub fn open_with(
+    section: &SinkSection,
+    added: &AddedSink,
+    password: Option<&str>,
+) -> Result<Box<dyn Sink>, String> {
     let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
     let target = match &section.sql {
         Some(sql) => Target::Sql(Statement::of(sql, marker)?),
-        None => Target::Table(quoted_table(section, '"'), Columns::of(section)?),
+        None => Target::Table(quoted_table(section, '"'), Columns::of(section)?, Upsert::of(added)),
     };
     Ok(Box::new(Postgres {
         name: format!("verge sink {}", section.name),
@@ -144,7 +159,7 @@ impl Postgres {
                 // The server does not notice that a client has left while it waits for a lock.
                 let begin = format!(
                     "BEGIN; SET LOCAL statement_timeout = {0}; SET LOCAL idle_in_transaction_session_timeout = {0}; \
-                     SET LOCAL application_name = {1}; {first}",
+                     SET LOCAL application_name = {1}; {COMMIT_SYNCHRONOUSLY}; {first}",
                     self.timeout.as_millis().clamp(1, 1 << 30),
                     quoted(&self.name, '\'')
                 );
@@ -173,7 +188,14 @@ impl Postgres {
 
 async fn check(client: &Client, target: &Target) -> Result<(), Failure> {
     let (sql, table) = match target {
-        Target::Table(table, columns) => {
+        Target::Table(table, columns, upsert) => {
+            if let Some(upsert) = upsert {
+                // Only a plan needs the unique index.
+                let names =
+                    Vec::from_iter(upsert.key.iter().chain([&upsert.order]).map(String::as_str));
+                let statement = upsert_statement(table, upsert, &names, |_| "DEFAULT".to_owned());
+                client.batch_execute(&format!("EXPLAIN {statement}")).await?;
+            }
             let names: Vec<_> = columns.names().map(|name| quoted(name, '"')).collect();
             (&format!("SELECT {} FROM {table} LIMIT 0", names.join(", ")), Some(table))
         }
@@ -188,7 +210,11 @@ async fn check(client: &Client, target: &Target) -> Result<(), Failure> {
 async fn last_row(client: &Client, log: &str) -> Result<u64, Failure> {
     // An account that may not create tables can use one that exists.
     if client.query_one("SELECT to_regclass($1) IS NULL", &[&PROGRESS]).await?.try_get(0)? {
-        let create = format!("CREATE TABLE {PROGRESS} (log text PRIMARY KEY, seq bigint NOT NULL)");
+        // Without the lock, one of two sinks that do so at once fails.
+        let create = format!(
+            "SELECT pg_advisory_xact_lock(hashtext('{PROGRESS}')); \
+             CREATE TABLE IF NOT EXISTS {PROGRESS} (log text PRIMARY KEY, seq bigint NOT NULL)"
+        );
         client.batch_execute(&create).await.map_err(unavailable)?;
     }
     let row =
@@ -198,7 +224,9 @@ async fn last_row(client: &Client, log: &str) -> Result<u64, Failure> {
 
 async fn advance(client: &Client, progress: &[Progress]) -> Result<(), Failure> {
     let sql = format!(
-        "INSERT INTO {PROGRESS} AS p VALUES ($1, $2) ON CONFLICT (log) DO UPDATE SET seq = $2 WHERE p.seq = $3"
+        "INSERT INTO {PROGRESS} AS p SELECT $1::text, $2::bigint \
+         WHERE $3::bigint = 0 OR EXISTS (SELECT FROM {PROGRESS} WHERE log = $1) \
+         ON CONFLICT (log) DO UPDATE SET seq = $2 WHERE p.seq = $3"
     );
     let prepared = &client.prepare(&sql).await.map_err(unavailable)?;
     let steps = progress.iter().map(|Progress { log, after, last }| async move {

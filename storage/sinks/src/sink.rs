@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use verge_broker_types::spans::TraceParent;
 use verge_config::dataflow::SinkSection;
+use verge_config::internal::AddedSink;
 use verge_connect::sql::with_parameters;
 use verge_rules::delivery::Faults;
 use verge_rules::template::{FieldPath, Part};
@@ -113,6 +114,14 @@ impl Row {
             Arc::make_mut(&mut fields).extend(more);
             self.packed = codec::to_msgpack(&Value::Map(fields)).into();
         }
+    }
+
+    /// Adds a field with a number.
+    #[doc(hidden)]
+    pub fn add_number(&mut self, name: &str, number: u64) {
+        let Ok(Value::Map(mut fields)) = self.value() else { return };
+        Arc::make_mut(&mut fields).insert(name.to_owned().into(), number.into());
+        self.packed = codec::to_msgpack(&Value::Map(fields)).into();
     }
 
     pub(crate) fn fields<'a>(
@@ -276,6 +285,42 @@ pub(crate) fn quoted(name: &str, quote: char) -> String {
 pub(crate) fn quoted_table(section: &SinkSection, quote: char) -> String {
     let parts = section.table.as_deref().unwrap_or_default().split('.');
     parts.map(|part| quoted(part, quote)).collect::<Vec<_>>().join(".")
+}
+
+/// How a row replaces an older one.
+pub(crate) struct Upsert {
+    /// The columns of a unique key.
+    pub(crate) key: Vec<String>,
+    /// The column that says which row is older.
+    pub(crate) order: String,
+}
+
+impl Upsert {
+    pub(crate) fn of(added: &AddedSink) -> Option<Self> {
+        let order = added.order_field.clone().filter(|_| !added.upsert.is_empty())?;
+        Some(Self { key: added.upsert.clone(), order })
+    }
+
+    /// Those of a row's columns that it replaces, with the order last.
+    pub(crate) fn replaced<'a>(&'a self, names: &[&'a str]) -> impl Iterator<Item = &'a str> {
+        let is_plain = |name: &&str| *name != self.order && !self.key.iter().any(|it| it == name);
+        names.iter().copied().filter(is_plain).chain([self.order.as_str()])
+    }
+
+    /// Fails for the rows that lack a value of the key. No row would ever replace those.
+    pub(crate) fn check(&self, values: &Table) -> Result<(), Failure> {
+        let places = self.key.iter().map(|key| (key, values.names.iter().position(|it| it == key)));
+        let places = Vec::from_iter(places);
+        let lacks = |row: &[Value], at: Option<usize>| {
+            at.is_none_or(|at| matches!(row[at], Value::Undefined | Value::Null))
+        };
+        let faults = values.rows().enumerate().filter_map(|(index, row)| {
+            let (key, _) = places.iter().find(|(_, at)| lacks(row, *at))?;
+            Some((index, format!("upsert: the row has no value for {key:?}")))
+        });
+        let faults = Vec::from_iter(faults);
+        if faults.is_empty() { Ok(()) } else { Err(Failure::At(Faults::all(faults))) }
+    }
 }
 
 /// A statement whose placeholders have become parameters.

@@ -49,6 +49,12 @@ impl Table {
         (0..self.rows).map(move |row| &self.cells[row * width..][..width])
     }
 
+    /// The columns in which a row has a value.
+    pub(crate) fn names_of<'a>(&'a self, row: &[Value]) -> Vec<&'a str> {
+        let defined = self.names.iter().zip(row).filter(|(_, it)| **it != Value::Undefined);
+        defined.map(|(name, _)| name.as_str()).collect()
+    }
+
     /// Also returns whether every field is among `names`, which are sorted.
     fn fill(rows: &[Row], names: &[&str]) -> Result<(Self, bool), Failure> {
         if names.len() > COLUMNS_MAX {
@@ -74,6 +80,12 @@ impl Table {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
         Ok((Self { names, rows: rows.len(), cells }, is_whole))
     }
+}
+
+/// Whether two rows of a table have values in the same columns.
+pub(crate) fn are_alike(one: &[Value], other: &[Value]) -> bool {
+    let is_defined = |value: &Value| *value != Value::Undefined;
+    one.iter().map(is_defined).eq(other.iter().map(is_defined))
 }
 
 /// It stops at one more than [`COLUMNS_MAX`].

@@ -44,6 +44,9 @@ pub const REALMS_SINCE: Rows = Rows { prefix: b"realms-since", is_data: false };
 /// See [`crate::outbox_runs`].
 pub const OUTBOX_RUNS: Rows = Rows { prefix: b"outbox-", is_data: false };
 
+/// See [`super::sent_rows`].
+pub const SENT_ROWS: Rows = Rows { prefix: b"sent-rows/", is_data: false };
+
 /// What each peer last reported to hold.
 pub const CUSTODY_REPORTS: Rows = Rows { prefix: b"custody/", is_data: false };
 
@@ -83,7 +86,8 @@ pub const DORMANT: Rows = Rows { prefix: b"dormant/", is_data: false };
 /// The circles that a peer has announced beyond its range.
 pub const COVERAGE: Rows = Rows { prefix: b"coverage/", is_data: false };
 
-const ALL: [Rows; 29] = [
+const ALL: [Rows; 30] = [
+    SENT_ROWS,
     COVERAGE,
     DORMANT,
     TOPOLOGY,

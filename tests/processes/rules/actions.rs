@@ -108,7 +108,7 @@ pub(super) fn mosquitto(kind: Kind, config: &str) -> Subject {
     }
 }
 
-fn logged_rows(server: &Server) -> Vec<serde_json::Value> {
+pub(super) fn logged_rows(server: &Server) -> Vec<serde_json::Value> {
     let text = std::fs::read_to_string(server.path("rows")).unwrap();
     lines(text.rsplit_once('\n').map_or("", |(whole, _)| whole))
 }

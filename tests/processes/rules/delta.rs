@@ -11,7 +11,7 @@ use crate::site::Site;
 use crate::time::{millis, pause, until};
 
 /// The rows of a query; `null` while its table is missing.
-fn rows(site: &Site, sql: &str) -> Value {
+pub(super) fn rows(site: &Site, sql: &str) -> Value {
     let answer = run(&mut site.verge_cloud(["query", sql, "--lake", "lake", "--format", "json"]));
     serde_json::from_slice(&answer.stdout).unwrap_or_default()
 }

@@ -7,10 +7,14 @@ mod bridges;
 mod constraints;
 mod contract;
 mod delta;
+mod erase;
 pub(crate) mod failover;
 pub(crate) mod kafka;
+mod kafka_edges;
 mod management;
 mod mongodb;
+mod order;
+mod recovery;
 mod sinks;
 mod statements;
 

@@ -585,7 +585,7 @@ impl super::node::Process {
                 HubAction::Mail(to, mail) => {
                     self.shard_in[usize::from(to.0)].push_back(ShardIn::Own(mail))
                 }
-                HubAction::IndirectLink { .. } => {}
+                HubAction::IndirectLink { .. } | HubAction::Webhooks(..) => {}
             }
         }
     }

@@ -58,6 +58,7 @@ impl MeshCore {
             }
             Ok(Some(LinkFrame::Routed(routed))) => self.take_routed(peer, routed, now),
             Ok(Some(LinkFrame::Leaf(body))) => return self.take_leaf_frame(peer, body),
+            Ok(Some(LinkFrame::Webhooks(body))) => return self.for_webhooks = Some((peer, body)),
             Ok(Some(LinkFrame::Personal(body))) => self.take_personal(peer, &body),
             Ok(Some(LinkFrame::Channel { number, body })) => {
                 return self.take_on_channel(peer, number, body);

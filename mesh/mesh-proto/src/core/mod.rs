@@ -44,6 +44,7 @@ mod sweep;
 pub(crate) mod topology;
 mod transients;
 mod warnings;
+mod webhooks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -130,6 +131,8 @@ pub struct MeshCore {
     features: Features,
     peer_features: BTreeMap<NodeKey, Features>,
     warnings: Option<(NodeKey, bytes::Bytes)>,
+    /// The same for webhooks.
+    for_webhooks: Option<(NodeKey, bytes::Bytes)>,
     channels: std::collections::VecDeque<channels::ChannelEvent>,
     /// The highest version this node speaks.
     version_max: u16,
@@ -233,6 +236,7 @@ impl MeshCore {
             prover: None,
             features: Features::PRINCIPALS.with(Features::WARNINGS),
             warnings: None,
+            for_webhooks: None,
             channels: <_>::default(),
             peer_features: BTreeMap::new(),
             version_max: WIRE_VERSION,

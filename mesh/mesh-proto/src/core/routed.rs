@@ -31,7 +31,15 @@ impl MeshCore {
             return Ok(());
         }
         // A server must not take the blame for what it passes on.
-        let Ok(Some(frame)) = Frame::decode(routed.frame.clone()) else {
+        let decoded = LinkFrame::decode(routed.frame.clone());
+        if let Ok(Some(LinkFrame::Webhooks(body))) = decoded {
+            match routed.to == self.own.key() {
+                true => self.for_webhooks = Some((routed.from, body)),
+                false => self.pass_routed(routed, None),
+            }
+            return Ok(());
+        }
+        let Ok(Some(LinkFrame::Released(frame))) = decoded else {
             self.counters.frames_stray += 1;
             return Ok(());
         };
@@ -44,8 +52,8 @@ impl MeshCore {
         }
         if routed.to == self.own.key() {
             self.deliver_routed(&routed, frame, now);
-        } else if self.serves_leaves() && routed.hops < ROUTED_HOPS_MAX {
-            self.pass_routed(routed, &frame);
+        } else {
+            self.pass_routed(routed, Some(&frame));
         }
         Ok(())
     }
@@ -90,14 +98,17 @@ impl MeshCore {
         asked.chain(abroad).map(|segment| segment.node).collect()
     }
 
-    fn pass_routed(&mut self, routed: Routed, frame: &Frame) {
+    fn pass_routed(&mut self, routed: Routed, frame: Option<&Frame>) {
         let Routed { from, to, hops, .. } = routed;
+        if !self.serves_leaves() || hops >= ROUTED_HOPS_MAX {
+            return;
+        }
         self.counters.relayed += 1;
         if hops == 0 {
             self.introduce(from, to);
         }
         self.introduce(to, from);
-        self.introduce_named(to, frame);
+        frame.into_iter().for_each(|frame| self.introduce_named(to, frame));
         let way = self.leaves.as_ref().map(|leaves| leaves.best_way(to));
         let next = match way {
             Some((via, report)) if report.reach != Reach::Unlinked => via.or(Some(to)),

@@ -105,6 +105,13 @@ impl Frame {
         postcard::from_bytes(body).map_err(FrameError::Malformed)
     }
 
+    /// Whether an encoded frame is an offer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_offer(bytes: &[u8]) -> bool {
+        bytes.starts_with(&[FRAME_VERSION, 0])
+    }
+
     /// The log the frame is about.
     #[must_use]
     pub fn stream(&self) -> StreamKey {

@@ -30,6 +30,8 @@ pub mod credit;
 pub mod frame;
 pub mod outlets;
 pub mod receiver;
+#[doc(hidden)]
+pub mod rewind;
 pub mod rows;
 pub mod sender;
 mod window;

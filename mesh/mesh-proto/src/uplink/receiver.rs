@@ -148,6 +148,8 @@ pub struct Receiver {
     /// The last stream of the last commit; the next one begins after it.
     turn: Option<StreamKey>,
     flushing: bool,
+    /// Rows of the last commit wait for those of other streams.
+    takes_all_streams: bool,
     /// The one name that it takes, if it serves a sink.
     sink: Option<String>,
     outputs: VecDeque<ReceiverOutput>,
@@ -191,6 +193,7 @@ impl Receiver {
             next_id: 1,
             turn: None,
             flushing: false,
+            takes_all_streams: false,
             sink: None,
             outputs: VecDeque::new(),
         }
@@ -478,12 +481,18 @@ impl Receiver {
         keys.rotate_left(start);
         let (mut rows, mut raw_bytes) = (0, 0);
         let mut parts = Vec::new();
+        let sharers = self.streams.values().filter(|it| !it.held.is_empty()).count().max(1);
+        let (rows_max, share) = match std::mem::take(&mut self.takes_all_streams) {
+            true => (u64::MAX, COMMIT_RAW_BYTES_MAX / sharers),
+            false => (self.config.commit_rows_max, COMMIT_RAW_BYTES_MAX),
+        };
         for key in keys {
+            let raw_bytes_max = COMMIT_RAW_BYTES_MAX.min(raw_bytes + share);
             let Some(stream) = self.streams.get_mut(&key) else { continue };
             let after = stream.held.front().map_or(0, |held| held.after);
             let mut batches = Vec::new();
-            while rows < self.config.commit_rows_max
-                && raw_bytes < COMMIT_RAW_BYTES_MAX
+            while rows < rows_max
+                && raw_bytes < raw_bytes_max
                 && let Some(held) = stream.held.pop_front()
             {
                 rows += held.rows();

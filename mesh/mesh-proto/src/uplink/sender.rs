@@ -177,6 +177,8 @@ impl Sender {
         self.window.handle_resume(last + 1 < self.cursor);
         self.state = SenderState::Streaming;
         self.cursor = last + 1;
+        // Less than it has acknowledged, if its store has gone backwards.
+        self.acked = self.acked.min(last);
         self.reading = None;
         // What the peer still holds of an earlier link counts against the window until its commit.
         self.in_flight.retain(|(end, _)| *end <= last);

@@ -129,7 +129,8 @@ pub(crate) fn may_be_routed(frame: &[u8]) -> bool {
                     | REGISTRY_ACK
                     | SUPERSEDED
                     | BEGUN
-                    | TAKEN_OVER,
+                    | TAKEN_OVER
+                    | super::link_frame::WEBHOOKS,
                 ..
             ]
     )

@@ -19,6 +19,7 @@ const PERSONAL: u8 = 54;
 const NEIGHBOURS: u8 = 55;
 const TOPOLOGY: u8 = 56;
 const HELD_GRANTS: u8 = 57;
+pub(super) const WEBHOOKS: u8 = 58;
 // These are [unpacked](crate::packing) before they are decoded, and only sent to nodes that do that.
 pub(crate) const PACKED: u8 = 61;
 pub(crate) const PACKED_TRANSIENT: u8 = 62;
@@ -58,6 +59,8 @@ pub(crate) enum LinkFrame<B = Bytes> {
     Topology(TopologyFrame),
     /// From the hub of a leaf to that of its server, or back.
     Leaf(B),
+    /// From the webhooks of one node to those of another.
+    Webhooks(B),
     /// The exchange of [personal settings](crate::settings::personal).
     Personal(B),
     /// A frame of the [`Channel`](crate::Channel) with this number.
@@ -80,6 +83,7 @@ impl<B: AsRef<[u8]>> LinkFrame<B> {
             Self::WallClock(body) => (&[WALL_CLOCK], body),
             Self::Warnings(body) => (&[WARNINGS], body),
             Self::Leaf(body) => (&[LEAF], body),
+            Self::Webhooks(body) => (&[WEBHOOKS], body),
             Self::Personal(body) => (&[PERSONAL], body),
             Self::Grant(body) => (&[GRANT], body),
             Self::AbsentRoutes(body) => (&[ABSENT_ROUTES], body),
@@ -106,6 +110,7 @@ impl LinkFrame {
             [TOPOLOGY, ..] => Some(Self::Topology(decode(TOPOLOGY, &bytes[1..])?)),
             [HELD_GRANTS, ..] => Some(Self::HeldGrants(decode(HELD_GRANTS, &bytes[1..])?)),
             [LEAF, ..] => Some(Self::Leaf(bytes.slice(1..))),
+            [WEBHOOKS, ..] => Some(Self::Webhooks(bytes.slice(1..))),
             [PERSONAL, ..] => Some(Self::Personal(bytes.slice(1..))),
             [GRANT, ..] => Some(Self::Grant(bytes.slice(1..))),
             [CHANNEL, number, ..] => Some(Self::Channel { number, body: bytes.slice(2..) }),

@@ -20,7 +20,7 @@ impl Hub {
         self.forget_entry(node);
         self.give_up_holdings(node);
         self.shared.peer_clocks.forget(node);
-        self.shared.warnings().set_clock_lead(self.shared.peer_clocks.lead());
+        self.share_common_clock();
         tracing::warn!(peer = %node, messages, "node decommissioned; its messages are dropped");
         self.shared.counters.forward_forgotten(usize::try_from(messages).unwrap_or(usize::MAX));
         self.note_versions();
@@ -48,6 +48,11 @@ impl Hub {
         self.drain(now);
     }
 
+    fn share_common_clock(&self) {
+        self.shared.warnings().set_clock_lead(self.shared.peer_clocks.lead());
+        self.shared.sql.clock.set_offset(self.shared.peer_clocks.common_offset());
+    }
+
     /// Shares what the core has learnt of peers' clocks.
     pub(super) fn take_peer_clocks(&mut self, now: Now) {
         self.shared.own_clock.observe(now);
@@ -57,7 +62,7 @@ impl Hub {
         while let Some((node, base)) = self.core.poll_peer_clock() {
             let skips = self.core.peer_clock_skips(node);
             let report = self.shared.peer_clocks.set(node, base, skips, now);
-            self.shared.warnings().set_clock_lead(self.shared.peer_clocks.lead());
+            self.share_common_clock();
             let Some((offset_ms, is_wrong)) = report else { continue };
             let peer = self.core.info(node).map(|info| info.node_id.as_str());
             match is_wrong {

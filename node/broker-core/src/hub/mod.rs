@@ -229,6 +229,9 @@ impl Hub {
         if let Some((peer, body)) = self.core.poll_leaf_frame() {
             self.take_leaf_frame(peer, &body, now);
         }
+        if let Some((from, body)) = self.core.poll_for_webhooks() {
+            self.outputs.push_back(crate::mail::HubAction::Webhooks(from, body));
+        }
         if let Some((peer, frame)) = self.core.poll_warnings() {
             let frame = Inbound::new(peer, frame);
             self.with_components(now, |all, cx| all.handle_frame(Carrier::Warnings, &frame, cx));
@@ -273,6 +276,7 @@ impl Hub {
             }
             ToHub::Locate(at) => self.locate(at),
             ToHub::KeepAlive(mail) => self.take_keep_alive_mail(mail, now),
+            ToHub::Webhooks(to, body) => self.core.send_to_webhooks(to, &body),
             ToHub::Inspect(ask) => ask(self),
             ToHub::Send(to, channel, frame) => self.core.send_on(to, channel, &frame),
         }

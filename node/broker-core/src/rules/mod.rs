@@ -7,9 +7,11 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `input` | the fields of messages and events |
+//! | `order` | keeps a client's rows in order when it moves |
 //! | `run` | evaluates rules and plans their effects |
 
 pub(crate) mod input;
+pub(crate) mod order;
 pub(crate) mod run;
 
 use std::fmt;
@@ -37,6 +39,7 @@ pub struct Engine {
     active: RwLock<Arc<Active>>,
     /// The bits of the selected events, and [`Self::ANY`].
     bits: AtomicU32,
+    pub(crate) clock: order::RowClock,
 }
 
 #[derive(Debug, Clone, Default)]

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use verge_broker_types::message::property;
+use verge_broker_types::row_marks::{Author, RowMarks};
 use verge_functions::{Call, Count, Function, StateChanges, Trigger};
 use verge_model::internal::{RADIO_PROPERTY, RULE_PRINCIPAL};
-use verge_model::{Now, client_id_of};
+use verge_model::{ClientId, Now, client_id_of};
 use verge_mqtt_proto::OwnedPublishProperties;
 use verge_mqtt_proto::message::Message;
 use verge_rules::action::Publication;
@@ -64,8 +65,7 @@ pub(crate) struct Run<'a> {
     trace: Option<TraceParent>,
     /// The radio that has received the input, with its payload. An unchanged copy says so too.
     heard: Option<(Box<str>, Bytes)>,
-    /// The [`RowSource`] of the last row. Those of a `FOREACH` share it.
-    row_source: Option<Arc<str>>,
+    rows: Marking,
     /// The bridge that the input came over.
     pub(crate) source: Option<Destination>,
     /// Whose quota and privilege apply to the warnings that rules make of the input.
@@ -73,6 +73,48 @@ pub(crate) struct Run<'a> {
     /// The input's payload with its verdict, which holds wherever it is published unchanged.
     pub(crate) verified: Option<(Bytes, Verdict)>,
     pub(crate) outcome: Outcome,
+}
+
+/// The marks of the rows of one input.
+#[derive(Default)]
+struct Marking {
+    author: Option<ClientId>,
+    /// From its first row on.
+    marks: Option<RowMarks>,
+    /// The `client_id` of its last row, and that row's stream. The rows of a `FOREACH` share it.
+    last: Option<(u16, Arc<str>)>,
+}
+
+impl Marking {
+    fn of(author: Option<ClientId>) -> Self {
+        Self { author, ..Self::default() }
+    }
+
+    fn client_id(
+        &mut self,
+        source: RowSource<'_>,
+        to: &Destination,
+        (shared, now): (&NodeShared, Now),
+    ) -> Arc<str> {
+        let is_same = |(stream, text): &(u16, Arc<str>)| {
+            *stream == to.stream() && source.trace.is_none() && RowMarks::strip(text) == source.rule
+        };
+        if let Some((_, text)) = self.last.as_ref().filter(|it| is_same(it)) {
+            return Arc::clone(text);
+        }
+        let mut marks = *self.marks.get_or_insert_with(|| {
+            let author = self.author.as_deref().map(Author::of).unwrap_or_default();
+            RowMarks {
+                order: shared.sql.clock.next(author, now.wall),
+                author: Some(author),
+                after: None,
+            }
+        });
+        marks.author.take_if(|_| !to.text().starts_with(Destination::WEBHOOK));
+        let text = marks.behind(source.text(), now.wall);
+        self.last = Some((to.stream(), Arc::clone(&text)));
+        text
+    }
 }
 
 impl Applicant for Run<'_> {
@@ -111,12 +153,17 @@ impl<'a> Run<'a> {
             is_disk_full: shared.storage.is_refusing(),
             trace: None,
             heard: None,
-            row_source: None,
+            rows: Marking::default(),
             source: None,
             publisher: None,
             verified: None,
             outcome,
         }
+    }
+
+    /// The rows that follow are of this client.
+    pub(crate) fn mark_rows_of(&mut self, author: Option<ClientId>) {
+        self.rows = Marking::of(author);
     }
 
     /// Runs the rules that select a message.
@@ -125,6 +172,7 @@ impl<'a> Run<'a> {
             self.author.replace_range(.., &message.publisher);
         }
         if self.chain.is_empty() {
+            self.rows = Marking::of(Some(Arc::clone(&message.publisher)));
             self.heard =
                 property(message, RADIO_PROPERTY).map(|it| (it.into(), message.payload.clone()));
         }
@@ -158,6 +206,7 @@ impl<'a> Run<'a> {
             [("event", event.name().into()), ("timestamp", now.into()), ("node", node.into())],
         );
         self.chained_effects = 0;
+        self.rows = Marking::of(author.clone());
         let mut client_id = String::new();
         if let Some(Value::Str(id)) = fields.get(&b"clientid"[..]) {
             client_id += &String::from_utf8_lossy(id);
@@ -345,19 +394,10 @@ impl<'a> Run<'a> {
             Effect::Append(to, payload) => {
                 let (id, topic) = (self.shared.next_message_id(), Arc::clone(to.text()));
                 let published_at = self.now.wall;
-                let known =
-                    self.row_source.take().filter(|it| self.trace.is_none() && **it == *rule);
-                let record = OutboxRecord {
-                    id,
-                    published_at,
-                    client_id: known
-                        .unwrap_or_else(|| RowSource { rule, trace: self.trace }.text()),
-                    topic,
-                    qos: 0,
-                    payload,
-                };
+                let source = RowSource { rule, trace: self.trace };
+                let client_id = self.rows.client_id(source, &to, (self.shared, self.now));
+                let record = OutboxRecord { id, published_at, client_id, topic, qos: 0, payload };
                 self.batch.append_outbox(to.stream(), &record);
-                self.row_source = Some(record.client_id);
                 self.outcome.stored = true;
             }
         }

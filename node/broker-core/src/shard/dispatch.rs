@@ -11,6 +11,7 @@
 //!
 //! Each is one exhaustive `match`. Start here to find the code that handles an input.
 
+use verge_broker_types::row_marks::Author;
 use verge_mesh_proto::handover::{Body, HandoverFrame, Refusal};
 use verge_model::{Claim, Millis, NodeKey, Now};
 use verge_mqtt_proto::packet::ping::PINGRESP;
@@ -400,6 +401,13 @@ impl Shard {
                 self.connected(conn, session, session_present, now);
             }
             Effect::Handover { to, frame } => self.send_handover(to, frame),
+            Effect::Header { to, frame } => {
+                let (frame, author) = *frame;
+                self.send_handover(
+                    to,
+                    super::handover::header::with_tails(frame, author, &self.shared),
+                );
+            }
             Effect::Vouch(no) => self.vouch(no, now),
             Effect::Resend(no) => self.resend(no, now),
             Effect::Trail { to, frame } => {
@@ -516,7 +524,7 @@ impl Shard {
             Effect::Trail { .. } => {}
             Effect::Vouch(no) => self.vouch(no, now),
             Effect::Resend(no) => self.resend(no, now),
-            Effect::Handover { .. } | Effect::Claimed { .. } => {
+            Effect::Handover { .. } | Effect::Header { .. } | Effect::Claimed { .. } => {
                 tracing::warn!(%error, "a handover step was not stored; retrying");
             }
         }
@@ -561,8 +569,10 @@ impl Shard {
                 self.learn_gathered(&client, (header.fragment, claim), now);
                 if let Some(session) =
                     self.open_of(&client).and_then(|no| self.sessions.get_mut(&no))
+                    && let Some(tails) = session.note_trailer(header.fragment, bytes)
                 {
-                    session.note_trailer(header.fragment, bytes);
+                    let left = (Author::of(&client.author()), from);
+                    tails.follow(left, &self.shared, &mut self.turn.batch, now.wall);
                 }
                 // The giver names the log it has, whatever was asked for.
                 self.import(&client, header.fragment, claim, now, |import| {

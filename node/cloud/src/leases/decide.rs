@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::fitness::Fitness;
+
 /// Rounds of this process in which another's beat stays the same, after which that one is dead. Rounds
 /// that fail do not count, so an outage of the lake expires nothing.
 const SILENT_ROUNDS_MAX: u32 = 6;
@@ -15,7 +17,10 @@ const BEATS_MIN: u32 = 3;
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Beat {
     pub(super) number: u64,
+    /// Without those for which another process is fitter.
     pub(super) leases: BTreeSet<String>,
+    #[serde(default)]
+    pub(super) unfit: BTreeMap<String, Fitness>,
 }
 
 pub(super) struct Owner {
@@ -88,14 +93,23 @@ impl Decider {
         }
     }
 
+    /// Whether another process would do a lease's work better than one of this fitness.
+    pub(super) fn has_fitter(&self, lease: &str, own: Fitness, up: &BTreeSet<String>) -> bool {
+        self.live(up).any(|(_, Other { beat, .. })| {
+            let fit = beat.leases.contains(lease).then_some(Fitness::Fit);
+            beat.unfit.get(lease).copied().or(fit).is_some_and(|theirs| theirs < own)
+        })
+    }
+
+    fn live<'a>(&'a self, up: &BTreeSet<String>) -> impl Iterator<Item = (&'a String, &'a Other)> {
+        self.others.iter().filter(|(name, it)| {
+            it.changes >= BEATS_MIN && it.silent_rounds < 2 && up.contains(*name)
+        })
+    }
+
     /// The process that should hold a lease. All that see the same processes choose the same.
     fn preferred(&self, lease: &str, up: &BTreeSet<String>) -> &str {
-        let able = self.others.iter().filter(|(name, it)| {
-            it.changes >= BEATS_MIN
-                && it.silent_rounds < 2
-                && it.beat.leases.contains(lease)
-                && up.contains(*name)
-        });
+        let able = self.live(up).filter(|(_, it)| it.beat.leases.contains(lease));
         let mut names: Vec<&str> =
             able.map(|(name, _)| name.as_str()).chain([&*self.name]).collect();
         names.sort_unstable();
@@ -108,7 +122,9 @@ mod tests {
     use super::*;
 
     fn beat_of_b(number: u64) -> BTreeMap<String, Beat> {
-        [("b".to_owned(), Beat { number, leases: ["0".into(), "1".into()].into() })].into()
+        let (leases, unfit) =
+            (["0".into(), "1".into()].into(), [("1".into(), Fitness::Doubtful)].into());
+        [("b".to_owned(), Beat { number, leases, unfit })].into()
     }
 
     fn owner(name: &str) -> Owner {
@@ -136,5 +152,19 @@ mod tests {
         assert_eq!(a.step(("1", false), Some(&own), &up), Step::Assign("b".into()));
         assert_eq!(a.step(("1", true), Some(&own), &alone), Step::Work(true));
         assert_eq!(a.step(("1", false), Some(&owner("b")), &alone), Step::Work(true));
+    }
+
+    #[test]
+    fn a_process_gives_way_only_to_a_fitter_one_that_it_reaches() {
+        let (mut a, up) = (Decider::new("a".into()), ["b".to_owned()].into());
+        (1..=BEATS_MIN).for_each(|number| drop(a.observe(beat_of_b(number.into()))));
+        assert_eq!(
+            ["0", "1", "2"].map(|it| a.has_fitter(it, Fitness::Doubtful, &up)),
+            [true, false, false]
+        );
+        assert!(
+            a.has_fitter("1", Fitness::Failing, &up)
+                && !a.has_fitter("0", Fitness::Failing, &BTreeSet::new())
+        );
     }
 }

@@ -1,28 +1,42 @@
 //! Lets uplink frames pass while a lease is held, and remembers what nodes have offered.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use tokio::sync::watch;
 use verge_mesh_proto::uplink::{Frame, STREAMS_MAX};
 use verge_model::NodeKey;
+use verge_runtime::clock::instant;
+
+use super::fitness::Health;
 
 pub(crate) struct Gate {
     held: watch::Receiver<bool>,
     is_open: bool,
+    health: Arc<Mutex<Health>>,
     /// The last offer for each stream of each node. A node that was sending to this process before does
     /// not repeat it for half a minute.
     offers: BTreeMap<(NodeKey, u16), Bytes>,
 }
 
 impl Gate {
-    pub(super) fn new(mut held: watch::Receiver<bool>) -> Self {
+    pub(super) fn new(mut held: watch::Receiver<bool>, health: Arc<Mutex<Health>>) -> Self {
         let is_open = *held.borrow_and_update();
-        Self { held, is_open, offers: BTreeMap::new() }
+        Self { held, is_open, health, offers: BTreeMap::new() }
     }
 
     pub(crate) fn is_open(&self) -> bool {
         self.is_open
+    }
+
+    /// Says whether the last attempt at the lease's work, or at a probe, has succeeded.
+    pub(crate) fn note_health(&self, works: bool) {
+        self.health.lock().unwrap_or_else(PoisonError::into_inner).note(
+            works,
+            self.is_open,
+            instant(),
+        );
     }
 
     /// Notes a frame, and returns it if it is an offer.

@@ -6,10 +6,14 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `inbox` | the frames that wait during a write |
+//! | `order` | merges the streams of nodes |
+//! | `gaps` | counts lost rows |
 //! | `writer` | skips stored rows, and finds those that the sink does not take |
 //! | `task` | the uplink protocol of one sink |
 
+mod gaps;
 mod inbox;
+mod order;
 mod task;
 mod writer;
 
@@ -22,6 +26,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use verge_broker_types::spans::Spans;
 use verge_config::dataflow::{SinkKind, SinkSection};
+use verge_config::internal::{AddedSink, Configuration};
 use verge_lake::delta::DeltaSink;
 use verge_mesh_proto::uplink::{Frame, SINK_PREFIX};
 use verge_model::NodeKey;
@@ -33,6 +38,7 @@ use verge_runtime::supervise::supervise;
 use verge_service::admin::metrics::family;
 use verge_sinks::sink::Sink;
 
+use self::gaps::{Counts, Gaps};
 use self::inbox::Inbox;
 use self::task::Inputs;
 use self::writer::Writer;
@@ -67,7 +73,14 @@ pub struct SinkView {
 
 /// The states of all sinks.
 #[derive(Debug, Clone, Default)]
-pub struct SinkViews(Arc<Vec<(watch::Receiver<SinkView>, Stall)>>);
+pub struct SinkViews(Arc<Vec<Watched>>);
+
+#[derive(Debug)]
+struct Watched {
+    view: watch::Receiver<SinkView>,
+    stall: Stall,
+    gaps: Gaps,
+}
 
 /// The running sinks. Dropping it ends them.
 pub(crate) struct Sinks {
@@ -81,36 +94,39 @@ pub(crate) struct Sinks {
 impl Sinks {
     /// Starts a task for each sink. None has to be reachable.
     pub(crate) fn start(
-        sections: &[SinkSection],
+        config: &Configuration,
         (lake, spans): (&DeltaSink, &Arc<Spans>),
         (held, replayers): (&Held, &mut Replayers),
         clock: Clock,
     ) -> Result<Self, String> {
         let (mut inboxes, mut views, mut tasks) = (BTreeMap::new(), Vec::new(), JoinSet::new());
         let (answer, answers) = mpsc::channel(ANSWERS_MAX);
-        for (index, section) in sections.iter().enumerate() {
+        for (index, section) in config.sinks.iter().enumerate() {
+            let added = config.added.sink(index);
             let (name, kind) = (section.name.clone(), section.kind.as_str());
             let (view, reader) = watch::channel(SinkView { name, kind, ..SinkView::default() });
-            open(index, section, lake)?;
+            open(index, (section, &added), lake)?;
             let (inbox, frames) = inbox::channel();
             let replays = replayers.add(format!("{SINK_PREFIX}{}", section.name));
             let gate = held.gate(&leases::of_sink(&section.name));
             let inputs = Arc::new(Mutex::new(Inputs { frames, replays, gate }));
-            let stall = Stall::default();
-            views.push((reader, stall.clone()));
+            let (stall, gaps) = (Stall::default(), Gaps::default());
+            views.push(Watched { view: reader, stall: stall.clone(), gaps: gaps.clone() });
             let parts =
                 (section.clone(), lake.clone(), Arc::clone(spans), answer.clone(), view.clone());
             let start = move || {
                 let ((section, lake, spans, answer, view), inputs, stall) =
                     (parts.clone(), Arc::clone(&inputs), stall.clone());
+                let (added, gaps) = (added.clone(), gaps.clone());
                 async move {
+                    let keys = (&section, &added);
                     let writer = Writer::new(
-                        open(index, &section, &lake)?,
-                        &section,
+                        open(index, keys, &lake)?,
+                        keys,
                         (lake, spans),
-                        (view.clone(), stall),
+                        (view.clone(), stall, gaps.clone()),
                     );
-                    task::Task::new(&section, writer, answer, view, clock)
+                    task::Task::new(keys, writer, answer, (view, gaps), clock)
                         .run(&mut *inputs.lock().await)
                         .await;
                     Ok(())
@@ -155,14 +171,16 @@ impl SinkViews {
     /// The present states.
     #[must_use]
     pub fn snapshot(&self) -> Vec<SinkView> {
-        self.0.iter().map(|(view, _)| view.borrow().clone()).collect()
+        self.0.iter().map(|it| it.view.borrow().clone()).collect()
     }
 
-    /// A line for each sink that fails or is stuck.
+    /// A line for each sink that fails, is stuck, or has lost rows.
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.0.iter().filter_map(|(view, stall)| {
+        self.0.iter().flat_map(|Watched { view, stall, gaps }| {
             let view = view.borrow();
-            stall.warning(&format!("sink {}", view.name), view.error.is_some(), instant())
+            let failure =
+                stall.warning(&format!("sink {}", view.name), view.error.is_some(), instant());
+            failure.into_iter().chain(gaps.warning(&view.name, instant()))
         })
     }
 
@@ -173,10 +191,33 @@ impl SinkViews {
         let of = |name, help, value: fn(&SinkView) -> u64| {
             family(name, help, views.iter().map(|it| (vec![("sink", it.name.as_str())], value(it))))
         };
-        let stalled = views.iter().zip(&*self.0).map(|(view, (_, stall))| {
+        let stalled = views.iter().zip(&*self.0).map(|(view, Watched { stall, .. })| {
             (vec![("sink", view.name.as_str())], stall.time(instant()).as_secs())
         });
+        let of_gaps = |name, help, value: fn(Counts) -> u64| {
+            let all = views.iter().zip(&*self.0);
+            family(
+                name,
+                help,
+                all.map(|(view, it)| (vec![("sink", view.name.as_str())], value(it.gaps.counts()))),
+            )
+        };
         [
+            of_gaps(
+                "sink_lost_rows_total",
+                "Acknowledged rows that the store was found to lack",
+                |it| it.lost,
+            ),
+            of_gaps(
+                "sink_missing_rows_total",
+                "Rows that the store lacks and their node no longer had",
+                |it| it.missing,
+            ),
+            of_gaps(
+                "sink_order_given_up_total",
+                "Moves after which rows did not wait for the client's rows at its old node",
+                |it| it.order_given_up,
+            ),
             family(
                 "sink_stalled_seconds",
                 "Time for which rows have waited and none was written",
@@ -199,13 +240,27 @@ impl SinkViews {
 /// # Errors
 /// One line with the cause.
 pub async fn check(index: usize, section: &SinkSection, lake: &DeltaSink) -> Result<(), String> {
-    verge_sinks::sink::within(section.timeout.0.0, open(index, section, lake)?.check())
+    check_with(index, (section, &AddedSink::default()), lake).await
+}
+
+/// The same with the added keys.
+#[doc(hidden)]
+pub async fn check_with(
+    index: usize,
+    (section, added): (&SinkSection, &AddedSink),
+    lake: &DeltaSink,
+) -> Result<(), String> {
+    verge_sinks::sink::within(section.timeout.0.0, open(index, (section, added), lake)?.check())
         .await
         .map_err(|it| it.to_string())
 }
 
 #[allow(unused_variables, reason = "which sinks need the lake or a secret depends on features")]
-fn open(index: usize, section: &SinkSection, lake: &DeltaSink) -> Result<Box<dyn Sink>, String> {
+fn open(
+    index: usize,
+    (section, added): (&SinkSection, &AddedSink),
+    lake: &DeltaSink,
+) -> Result<Box<dyn Sink>, String> {
     verge_connect::web::install_provider();
     let key = format!("sinks[{index}]");
     let secret = Secret::load(&key, section.secret_file.as_deref(), section.secret_env.as_deref())?;
@@ -219,13 +274,13 @@ fn open(index: usize, section: &SinkSection, lake: &DeltaSink) -> Result<Box<dyn
         #[cfg(feature = "influxdb")]
         SinkKind::Influxdb => verge_sinks::influxdb::open(section, secret),
         #[cfg(feature = "kafka")]
-        SinkKind::Kafka => verge_sinks::kafka::open(section, secret),
+        SinkKind::Kafka => verge_sinks::kafka::open_with(section, added, secret),
         #[cfg(feature = "mongodb")]
         SinkKind::Mongodb => verge_sinks::mongodb::open(section, secret),
         #[cfg(feature = "mysql")]
-        SinkKind::Mysql => verge_sinks::mysql::open(section, secret),
+        SinkKind::Mysql => verge_sinks::mysql::open_with(section, added, secret),
         #[cfg(feature = "postgres")]
-        SinkKind::Postgres => verge_sinks::postgres::open(section, secret),
+        SinkKind::Postgres => verge_sinks::postgres::open_with(section, added, secret),
         #[cfg(feature = "redis")]
         SinkKind::Redis => verge_sinks::redis::open(section, secret),
         other => Err(format!("type: {}", MissingFeature::new(other.as_str()))),

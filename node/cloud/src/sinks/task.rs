@@ -1,25 +1,35 @@
 //! The uplink protocol of one sink: feeds its frames to a receiver, and commits what that holds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
-use tokio::time::sleep_until;
+use tokio::time::{sleep, sleep_until};
 use verge_config::dataflow::SinkSection;
+use verge_config::internal::AddedSink;
 use verge_lake::commit::unpack;
+use verge_mesh_proto::uplink::rewind::{Extent, Wish, tail_of, with_tail};
 use verge_mesh_proto::uplink::{
     Commit, Frame, Receiver, ReceiverConfig, ReceiverOutput, SINK_PREFIX, STREAMS_MAX, StreamKey,
 };
+use verge_model::{Millis, NodeKey};
 use verge_runtime::clock::Clock;
 
 use super::inbox::Frames;
-use super::writer::{Unstored, Writer};
-use super::{Addressed, SinkView};
+use super::order::Order;
+use super::writer::{Offered, Unstored, Writer};
+use super::{Addressed, Gaps, SinkView};
 use crate::leases::Gate;
 use crate::replay::Request;
 
 /// How often a sink that has failed is tried, while it has nothing to commit.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
+
+/// How often the store is asked whether it still has what it was given.
+const VERIFY_EVERY: Duration = Duration::from_secs(10);
+
+/// How long a store that has gone backwards is left alone, in case its restore is still running.
+const RESTORE_PAUSE: Duration = Duration::from_secs(2);
 
 /// What a task listens to. It outlives a task that panics.
 pub(super) struct Inputs {
@@ -36,18 +46,23 @@ pub(super) struct Task {
     answers: mpsc::Sender<Addressed>,
     view: watch::Sender<SinkView>,
     clock: Clock,
-    /// The first and the next row of each log that was offered and whose progress is not known.
-    offered: BTreeMap<StreamKey, (u64, u64)>,
+    order: Order,
+    gaps: Gaps,
+    verify_at: Millis,
+    /// The logs that were offered and whose progress is not known.
+    offered: BTreeMap<StreamKey, Offered>,
+    /// The logs whose progress the store keeps.
+    kept: BTreeSet<StreamKey>,
     /// The next commit of a backlog.
     due: Option<Commit>,
 }
 
 impl Task {
     pub(super) fn new(
-        section: &SinkSection,
+        (section, added): (&SinkSection, &AddedSink),
         writer: Writer,
         answers: mpsc::Sender<Addressed>,
-        view: watch::Sender<SinkView>,
+        (view, gaps): (watch::Sender<SinkView>, Gaps),
         clock: Clock,
     ) -> Self {
         let config = ReceiverConfig {
@@ -64,7 +79,11 @@ impl Task {
             answers,
             view,
             clock,
+            order: Order::new(added.order_wait.0.0),
+            gaps,
+            verify_at: Millis(0),
             offered: BTreeMap::new(),
+            kept: BTreeSet::new(),
             due: None,
         }
     }
@@ -75,6 +94,15 @@ impl Task {
         self.begin(gate);
         loop {
             self.perform(frames, gate).await;
+            if self.verify_at <= self.clock.now().mono {
+                self.verify_at = self.clock.now().mono + VERIFY_EVERY;
+                self.writer.verify().await;
+            }
+            if self.writer.take_gone_back() {
+                self.start_over(gate).await;
+                continue;
+            }
+            gate.note_health(self.view.borrow().error.is_none());
             let due = self.receiver.poll_timeout();
             let needs_probe = due.is_none() && self.view.borrow().error.is_some();
             let wake = self.clock.instant_of(due.unwrap_or(self.clock.now().mono + PROBE_EVERY));
@@ -90,6 +118,7 @@ impl Task {
                     None => return,
                 },
                 () = sleep_until(wake.into()), if due.is_some() => {}
+                () = sleep_until(self.clock.instant_of(self.verify_at).into()), if !needs_probe => {}
                 () = sleep_until(wake.into()), if needs_probe => self.writer.probe().await,
             }
             self.take_all(frames, gate);
@@ -99,11 +128,32 @@ impl Task {
 
     /// Forgets what another process may have changed, and takes up what nodes have offered.
     fn begin(&mut self, gate: &mut Gate) {
-        self.receiver = Receiver::of_sink(self.settings.0, self.settings.1.clone());
-        self.offered.clear();
-        self.due = None;
-        self.writer.reset();
+        self.forget();
         gate.offers().into_iter().for_each(|frame| self.take(frame, gate));
+    }
+
+    /// The store has gone backwards. Nodes that keep rows offer all their logs again.
+    async fn start_over(&mut self, gate: &mut Gate) {
+        sleep(RESTORE_PAUSE).await;
+        self.forget();
+        self.writer.probe().await;
+        for (node, offer) in gate.offers() {
+            match (Frame::decode(&offer), tail_of::<Extent>(&offer)) {
+                (Ok(Frame::Offer { stream, .. }), Some(_)) => {
+                    let frame =
+                        with_tail(&Frame::Resume { stream, last: 0 }.encode(), &Wish::NewOffer);
+                    drop(self.answers.send((node, frame)).await);
+                }
+                (Ok(_) | Err(_), _) => self.take((node, offer), gate),
+            }
+        }
+    }
+
+    fn forget(&mut self) {
+        self.receiver = Receiver::of_sink(self.settings.0, self.settings.1.clone());
+        (self.offered, self.kept, self.due) = <_>::default();
+        self.order.restart_waits();
+        self.writer.begin();
     }
 
     fn take(&mut self, (from, bytes): Addressed, gate: &mut Gate) {
@@ -114,7 +164,7 @@ impl Task {
         if let Some(Frame::Offer { stream, first, next, .. }) = offer
             && self.offered.len() < STREAMS_MAX
         {
-            self.offered.insert(stream, (first, next));
+            self.offered.insert(stream, Offered { first, next, extent: tail_of(&bytes) });
         }
         self.receiver.handle_frame(from, &bytes, self.clock.now());
     }
@@ -133,20 +183,31 @@ impl Task {
             match output {
                 // The receiver is gone only when the process ends.
                 ReceiverOutput::Send { peer, frame } => {
+                    let frame = match Frame::decode(&frame) {
+                        Ok(Frame::Resume { stream, .. }) if self.kept.contains(&stream) => {
+                            with_tail(&frame, &Wish::AllRows)
+                        }
+                        Ok(_) | Err(_) => frame,
+                    };
                     drop(self.answers.send((peer, frame)).await)
                 }
                 ReceiverOutput::Load { stream, origin_id, .. } => {
-                    let last = if is_down {
-                        None
-                    } else {
-                        self.writer.resume_point(&origin_id, stream).await
+                    // A batch that was on its way does not say what its node has. The node offers the log again.
+                    let offered = self.offered.get(&stream).copied().filter(|_| !is_down);
+                    let last = match offered {
+                        Some(offered) => {
+                            self.writer.resume_point(&origin_id, stream, offered).await
+                        }
+                        None => None,
                     };
-                    is_down = last.is_none();
-                    // What the node no longer has was acknowledged earlier, or dropped.
-                    let trimmed =
-                        self.offered.get(&stream).map_or(0, |(first, _)| first.saturating_sub(1));
+                    is_down |= offered.is_some() && last.is_none();
+                    if self.kept.len() < STREAMS_MAX
+                        && self.writer.keeps_progress(&origin_id, stream)
+                    {
+                        self.kept.insert(stream);
+                    }
                     match last {
-                        Some(last) => self.receiver.handle_loaded(stream, last.max(trimmed)),
+                        Some(last) => self.receiver.handle_loaded(stream, last),
                         None => self.receiver.handle_load_failed(stream),
                     }
                 }
@@ -171,7 +232,7 @@ impl Task {
         lag = self
             .offered
             .values()
-            .fold(lag, |lag, (first, next)| lag.saturating_add(next.saturating_sub(*first)));
+            .fold(lag, |lag, it| lag.saturating_add(it.next.saturating_sub(it.first)));
         self.view.send_modify(|view| view.lag = lag);
     }
 
@@ -185,16 +246,41 @@ impl Task {
                 .ok()
         });
         let group: Vec<_> = readable.collect();
-        let marks: Vec<_> = group.iter().map(|stream| (stream.stream, stream.last)).collect();
-        let outcome = self.writer.commit(&group).await;
+        let mut stored = BTreeMap::<_, u64>::new();
+        for it in self.receiver.streams() {
+            let last = stored.entry(it.stream.origin).or_default();
+            *last = it.watermark.unwrap_or(0).max(*last);
+        }
+        let merged = self.order.merge(&group, stored, self.clock.now().mono);
+        let marks =
+            Vec::from_iter(group.iter().map(|it| it.stream).zip(merged.ends.iter().copied()));
+        let is_whole = group.iter().zip(&merged.ends).all(|(it, end)| it.last == *end);
+        let has_work = group.iter().zip(&merged.ends).any(|(it, end)| it.after < *end);
+        let outcome = if has_work { self.writer.commit(&group, &merged).await } else { Ok(()) };
+        match (&outcome, merged.given_up.first()) {
+            (Err(_), _) => self.order.restart_waits(),
+            (Ok(()), Some(after)) => self.note_order_given_up(after.node, merged.given_up.len()),
+            (Ok(()), None) => {}
+        }
         // First, so that the next commit has all that came meanwhile.
         self.take_all(frames, gate);
         match outcome {
-            Ok(()) => self.receiver.handle_committed(id, &marks, self.clock.now()),
+            Ok(()) if is_whole => self.receiver.handle_committed(id, &marks, self.clock.now()),
+            Ok(()) => self.receiver.handle_commit_waiting(id, &marks, self.clock.now()),
             Err(Unstored::Undecided(marks)) => {
                 self.receiver.handle_commit_undecided(id, &marks, self.clock.now())
             }
             Err(Unstored::Outage) => self.receiver.handle_commit_failed(id, self.clock.now()),
+        }
+    }
+
+    /// It logs ever fewer of them.
+    fn note_order_given_up(&self, node: NodeKey, moves: usize) {
+        let before = self.gaps.counts().order_given_up;
+        self.gaps.note_order_given_up(moves);
+        if before.leading_zeros() != (before + moves as u64).leading_zeros() {
+            let sink = &self.view.borrow().name;
+            tracing::warn!(sink, %node, "rows are written before earlier ones of a node that is behind");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Writes the rows of logs to a store once each, and sets aside those that it rejects.
 
+mod progress;
 mod replay;
 mod search;
 
@@ -9,9 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use verge_broker_types::row_marks::micros;
 use verge_broker_types::rules::RowSource;
 use verge_broker_types::spans::{Span, Spans, Step};
 use verge_config::dataflow::SinkSection;
+use verge_config::internal::AddedSink;
 use verge_lake::delta::DeltaSink;
 use verge_lake::ingest::StreamRows;
 use verge_mesh_proto::uplink::StreamKey;
@@ -21,10 +24,16 @@ use verge_runtime::stall::Stall;
 use verge_sinks::sink::{Failure, Progress, Row, Sink, within};
 use verge_storage::record::OutboxRecord;
 
-use super::SinkView;
+pub(super) use self::progress::Offered;
+use self::progress::Stored;
+use super::order::{Merged, Place};
+use super::{Gaps, SinkView};
 
 /// Most memory that the rows of one write can take when they are decoded.
 const DECODED_BYTES_MAX: usize = 512 << 20;
+
+/// An order that is so many microseconds ahead of this process's clock is from a wrong one.
+const ORDER_LEAD_MAX: u64 = 3_600_000_000;
 
 /// Why a commit is not stored, or not all of it.
 pub(super) enum Unstored {
@@ -39,14 +48,21 @@ pub(super) struct Writer {
     name: String,
     id_field: Option<String>,
     trace_field: Option<String>,
+    order_field: Option<String>,
     spans: Arc<Spans>,
     timeout: Duration,
     lake: DeltaSink,
     view: watch::Sender<SinkView>,
     stall: Stall,
-    /// Each log's last stored row, and whether the store must be asked again after a failure.
-    stored: BTreeMap<String, (u64, bool)>,
-    /// Rows beyond that which are dead letters, or were stored during a search.
+    gaps: Gaps,
+    stored: BTreeMap<String, Stored>,
+    /// The log that was written last, and the one that was so at the last [check](Self::verify).
+    latest: Option<String>,
+    witness: Option<String>,
+    has_gone_back: bool,
+    /// The last dead letter of each log, once the lake has been asked.
+    letters: Option<BTreeMap<String, u64>>,
+    /// Rows beyond the progress that are dead letters, or were stored during a search.
     settled: BTreeSet<(u64, Arc<str>)>,
     /// The rows of one write: as configured, and at present. A timeout halves the latter.
     rows_max: usize,
@@ -56,9 +72,9 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn new(
         store: Box<dyn Sink>,
-        section: &SinkSection,
+        (section, added): (&SinkSection, &AddedSink),
         (lake, spans): (DeltaSink, Arc<Spans>),
-        (view, stall): (watch::Sender<SinkView>, Stall),
+        (view, stall, gaps): (watch::Sender<SinkView>, Stall, Gaps),
     ) -> Self {
         let (name, id_field) = (section.name.clone(), section.id_field.clone());
         Self {
@@ -66,12 +82,18 @@ impl Writer {
             name,
             id_field,
             trace_field: section.trace_field.clone(),
+            order_field: added.order_field.clone(),
             spans,
             timeout: section.timeout.0.0,
             lake,
             view,
             stall,
+            gaps,
             stored: BTreeMap::new(),
+            latest: None,
+            witness: None,
+            has_gone_back: false,
+            letters: None,
             settled: BTreeSet::new(),
             rows_max: section.batch_rows_max.max(1),
             rows: section.batch_rows_max.max(1),
@@ -84,24 +106,17 @@ impl Writer {
         self.note(outcome);
     }
 
-    /// The last stored row of a log; `None` after a failure.
-    pub(super) async fn resume_point(&mut self, origin: &NodeId, stream: StreamKey) -> Option<u64> {
+    /// Stores the merged rows that are not stored yet.
+    pub(super) async fn commit(
+        &mut self,
+        group: &[StreamRows],
+        merged: &Merged,
+    ) -> Result<(), Unstored> {
         self.note_busy();
-        let last = self.last_stored(&self.log_name(origin, stream)).await;
-        if last.is_ok() && self.view.borrow().error.is_none() {
-            self.stall.note(None, instant());
-        }
-        // An answer may need no store, and so says nothing about its health.
-        if last.is_ok() { last.ok() } else { self.note(last) }
-    }
-
-    /// Stores the rows that are not stored yet.
-    pub(super) async fn commit(&mut self, group: &[StreamRows]) -> Result<(), Unstored> {
-        self.note_busy();
-        let outcome = self.try_commit(group).await;
+        let outcome = self.try_commit(group, merged).await;
         let is_undecided = matches!(outcome, Err(Failure::Refused(_)));
         let mark = |it: &StreamRows| {
-            Some((it.stream, self.stored.get(&self.log_name(&it.origin, it.stream))?.0))
+            Some((it.stream, self.stored.get(&self.log_name(&it.origin, it.stream))?.last))
         };
         let unstored = match is_undecided {
             true => Unstored::Undecided(group.iter().filter_map(mark).collect()),
@@ -110,20 +125,53 @@ impl Writer {
         self.note(outcome).ok_or(unstored)
     }
 
-    async fn try_commit(&mut self, group: &[StreamRows]) -> Result<(), Failure> {
-        let (mut logs, mut rows) = (Vec::new(), Vec::new());
-        for (index, stream) in group.iter().enumerate() {
+    async fn try_commit(&mut self, group: &[StreamRows], merged: &Merged) -> Result<(), Failure> {
+        if let Some(latest) = self.latest.clone() {
+            self.last_stored(&latest).await?;
+        }
+        let (mut logs, mut before, mut ids) = (Vec::new(), Vec::new(), Vec::new());
+        for stream in group {
             let log = self.log_name(&stream.origin, stream.stream);
-            let before = self.last_stored(&log).await?;
-            let new = stream.rows.iter().filter(|(seq, _)| *seq > before);
-            let log_id = format!("{}/{:016x}", stream.origin, stream.stream.log_id).into();
-            rows.extend(new.map(|(seq, record)| self.row((index, stream, &log_id), *seq, record)));
+            before.push(self.last_stored(&log).await?);
+            ids.push(log_id(&stream.origin, stream.stream));
             logs.push(log);
         }
-        let mut rest = &rows[..];
+        let now = micros(wall());
+        let new = merged.rows.iter().filter_map(|&Place { log, row, order }| {
+            let (seq, record) = &group[log].rows[row];
+            // Such a row would never be replaced.
+            let order = if order > now + ORDER_LEAD_MAX { now } else { order };
+            (*seq > before[log])
+                .then(|| self.row((log, &group[log], &ids[log]), (*seq, order), record))
+        });
+        let rows = Vec::from_iter(new);
+        self.write_all((group, &logs), &rows, &merged.ends).await?;
+        for ((stream, before), end) in group.iter().zip(before).zip(&merged.ends) {
+            self.count_missing(stream, before, *end);
+        }
+        Ok(())
+    }
+
+    /// The last write moves each log to its end, also past barriers and missing rows.
+    async fn write_all(
+        &mut self,
+        (group, logs): (&[StreamRows], &[String]),
+        rows: &[Row],
+        ends: &[u64],
+    ) -> Result<(), Failure> {
+        let ends = Vec::from_iter(
+            group.iter().zip(ends).map(|(it, end)| if *end > it.after { *end } else { 0 }),
+        );
+        if rows.is_empty() {
+            return self.write(rows, logs, &ends).await;
+        }
+        let mut rest = rows;
         while !rest.is_empty() {
             let (size, began) = (fitting(&rest[..self.rows.min(rest.len())]), instant());
-            match self.write(&rest[..size], &logs).await {
+            match self
+                .write(&rest[..size], logs, if size == rest.len() { &ends } else { &[] })
+                .await
+            {
                 Ok(()) => {
                     rest = &rest[size..];
                     self.note_busy();
@@ -142,26 +190,37 @@ impl Writer {
                     }
                     return Err(failure);
                 }
-                Err(failure) => self.find_fault((group, &logs), (rest, size), failure).await?,
+                Err(failure) => self.find_fault((group, logs), (rest, size), failure).await?,
             }
         }
         Ok(())
     }
 
-    /// Writes those of `covered` that are not settled, and moves the progress past all.
-    async fn write(&mut self, covered: &[Row], logs: &[String]) -> Result<(), Failure> {
-        let step = |of_log: &[Row]| {
-            let last = of_log.last()?;
-            let log = logs[last.log].clone();
-            let after = self.stored.get(&log)?.0;
-            Some(Progress::new(log, after, last.seq))
+    /// Writes those of `covered` that are not settled, and moves the progress past all, and at least to `ends`.
+    async fn write(
+        &mut self,
+        covered: &[Row],
+        logs: &[String],
+        ends: &[u64],
+    ) -> Result<(), Failure> {
+        let mut ends = ends.to_vec();
+        ends.resize(logs.len(), 0);
+        covered.iter().for_each(|row| ends[row.log] = ends[row.log].max(row.seq));
+        let step = |(log, last): (&String, u64)| {
+            let after = self.stored.get(log)?.last;
+            (last > after).then(|| Progress::new(log.clone(), after, last))
         };
-        let progress: Vec<Progress> =
-            covered.chunk_by(|a, b| a.log == b.log).filter_map(step).collect();
+        let progress = Vec::from_iter(logs.iter().zip(ends).filter_map(step));
+        if progress.is_empty() {
+            return Ok(());
+        }
         let rows = self.unsettled(covered);
         within(self.timeout, self.store.write(&rows, &progress)).await?;
         self.note_stored(&rows);
-        self.stored.extend(progress.into_iter().map(|step| (step.log, (step.last, false))));
+        for Progress { log, last, .. } in progress {
+            self.stored.entry(log.clone()).and_modify(|it| it.last = last);
+            self.latest = Some(log);
+        }
         if !self.settled.is_empty() {
             for row in covered {
                 self.settled.remove(&id_of(row));
@@ -204,21 +263,10 @@ impl Writer {
         }
     }
 
-    async fn last_stored(&mut self, log: &str) -> Result<u64, Failure> {
-        let (mut last, is_stale) = self.stored.get(log).copied().unwrap_or((0, true));
-        if is_stale {
-            let kept = within(self.timeout, self.store.progress(log)).await?;
-            // Only this process knows the progress of a store that keeps none.
-            last = kept.unwrap_or(last);
-            self.stored.insert(log.to_owned(), (last, false));
-        }
-        Ok(last)
-    }
-
     fn row(
         &self,
         (log, stream, log_id): (usize, &StreamRows, &Arc<str>),
-        seq: u64,
+        (seq, order): (u64, u64),
         record: &OutboxRecord,
     ) -> Row {
         let nanos = nanos_of(record.published_at, stream.stream.log_id, seq);
@@ -228,6 +276,7 @@ impl Writer {
         let id = self.id_field.clone().map(|name| (name, row.id()));
         let trace = trace.and_then(|trace| Some((self.trace_field.clone()?, trace.to_string())));
         row.extend(id.into_iter().chain(trace));
+        self.order_field.iter().for_each(|name| row.add_number(name, order));
         row
     }
 
@@ -256,9 +305,9 @@ impl Writer {
     }
 
     /// After a failure, or a change of the lease, the connection and the progress are in doubt.
-    pub(super) fn reset(&mut self) {
+    fn reset(&mut self) {
         self.store.disconnect();
-        self.stored.values_mut().for_each(|(_, is_stale)| *is_stale = true);
+        self.stored.values_mut().for_each(|it| it.is_current = false);
     }
 }
 
@@ -274,6 +323,11 @@ fn fitting(rows: &[Row]) -> usize {
 
 fn nanos_of(made_at: UnixMillis, log_id: u64, seq: u64) -> u64 {
     made_at.0.saturating_mul(1_000_000).saturating_add(log_id.wrapping_add(seq) % 1_000_000)
+}
+
+/// `NODE/LOG`
+fn log_id(origin: &NodeId, stream: StreamKey) -> Arc<str> {
+    format!("{origin}/{:016x}", stream.log_id).into()
 }
 
 fn id_of(row: &Row) -> (u64, Arc<str>) {

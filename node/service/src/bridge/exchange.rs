@@ -76,6 +76,8 @@ pub struct Exchange {
     topics: RandomState,
     state: State,
     connections: u64,
+    /// Attempts and connections that have ended.
+    closed: usize,
     /// Connections in a row that the broker did not accept, or that ended early.
     failures: u32,
     /// Whether the next CONNECT has the bridge flag.
@@ -136,6 +138,7 @@ impl Exchange {
             topics: RandomState::new(),
             state: State::Closed(Millis(0)),
             connections: 0,
+            closed: 0,
             failures: 0,
             is_flagged: true,
             refusal: None,
@@ -219,7 +222,8 @@ impl Exchange {
         for row in rows {
             self.settle(row, outcome(cause.clone()));
         }
-        self.failures = self.failures.saturating_add(1);
+        (self.failures, self.closed) =
+            (self.failures.saturating_add(1), self.closed.wrapping_add(1));
         self.state = State::Closed(now + pause_after(self.failures).min(RECONNECT_MAX));
         self.reports.extend((!is_idle).then_some(Report::Failing(cause)));
     }
@@ -244,9 +248,10 @@ impl Exchange {
             State::Closed(_) if !has_work => std::future::pending().await,
             State::Closed(at) => {
                 sleep(at.since(now)).await;
-                let bridge = Arc::clone(&self.bridge);
+                let (bridge, closed) = (Arc::clone(&self.bridge), self.closed);
                 self.state = State::Opening(Box::pin(async move {
-                    let opened = timeout(TIMEOUT, open(&bridge.address, &bridge.connect)).await;
+                    let opened =
+                        timeout(TIMEOUT, open(bridge.address_after(closed), &bridge.connect)).await;
                     let opened = opened.map_err(|_| "no connection in time")?;
                     opened.map(|(transport, _)| transport).map_err(|error| error.to_string())
                 }));

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
 use deltalake::DeltaTable;
+use deltalake::kernel::Metadata;
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error as ObjectError, ObjectMeta, ObjectStore};
@@ -21,6 +22,9 @@ use crate::tables::Tables;
 
 /// How far the store's file times may lag the clock that dated the table's creation.
 const CREATION_SLACK_MILLIS: u64 = 3_000;
+
+/// Where other tools write the rows that they change, if a table has the change data feed.
+pub(super) const CHANGE_DATA: &str = "_change_data/";
 
 /// How many files were deleted.
 pub(super) struct Cleaned {
@@ -91,10 +95,7 @@ async fn unused_files(
             *newest = at.unsigned_abs().max(*newest);
         }
     }
-    // Files that predate the table belong to a log that was lost or moved aside.
-    let created = state.metadata().created_time().and_then(|at| u64::try_from(at).ok());
-    let oldest = created.unwrap_or(0).saturating_sub(CREATION_SLACK_MILLIS);
-    let abandoned = oldest..=before(now, settings.tombstone_retention());
+    let abandoned = oldest(state.metadata())..=before(now, settings.tombstone_retention());
     let mut unused = Vec::new();
     for object in objects {
         let path: &str = object.location.as_ref();
@@ -111,6 +112,12 @@ async fn unused_files(
         }
     }
     Ok(unused)
+}
+
+/// Files before this time predate the table. They belong to a log that was lost or moved aside.
+pub(super) fn oldest(metadata: &Metadata) -> u64 {
+    let created = metadata.created_time().and_then(|at| u64::try_from(at).ok());
+    created.unwrap_or(0).saturating_sub(CREATION_SLACK_MILLIS)
 }
 
 /// Log files below the newest checkpoint that existed at `cutoff`, oldest first. A reader that
@@ -131,7 +138,10 @@ fn old_log_files(objects: &[ObjectMeta], last_checkpoint: Option<u64>, cutoff: u
     entries.into_iter().map(|(_, location)| location.clone()).collect()
 }
 
-async fn delete(store: &dyn ObjectStore, locations: Vec<Path>) -> Result<u64, ObjectError> {
+pub(super) async fn delete(
+    store: &dyn ObjectStore,
+    locations: Vec<Path>,
+) -> Result<u64, ObjectError> {
     let locations: Vec<Result<Path, ObjectError>> = locations.into_iter().map(Ok).collect();
     let mut outcomes = store.delete_stream(futures::stream::iter(locations).boxed());
     let (mut deleted, mut failure) = (0, None);
@@ -148,19 +158,21 @@ async fn delete(store: &dyn ObjectStore, locations: Vec<Path>) -> Result<u64, Ob
 }
 
 /// The partition and file name. Other tools may name a file of the table by its absolute URL.
-fn key(path: &str) -> &str {
+pub(super) fn key(path: &str) -> &str {
     path.rmatch_indices('/').nth(1).map_or(path, |(at, _)| &path[at + 1..])
 }
 
-/// Whether a path is `day=…/….parquet`. Vacuum leaves everything else in the directory alone.
-fn is_data_file(path: &str) -> bool {
+/// Whether a path is `day=…/….parquet`, also below [`CHANGE_DATA`]. Vacuum leaves everything else
+/// in the directory alone.
+pub(super) fn is_data_file(path: &str) -> bool {
+    let path = path.strip_prefix(CHANGE_DATA).unwrap_or(path);
     path.split_once('/').is_some_and(|(dir, name)| {
         is_partition(dir) && name.ends_with(".parquet") && !name.contains('/')
     })
 }
 
 /// The version of a file in the log, and the rest of its name.
-fn log_file(path: &str) -> Option<(u64, &str)> {
+pub(super) fn log_file(path: &str) -> Option<(u64, &str)> {
     let (version, kind) = path.strip_prefix(LOG)?.strip_prefix('/')?.split_once('.')?;
     if version.len() != 20 {
         return None;
@@ -168,6 +180,6 @@ fn log_file(path: &str) -> Option<(u64, &str)> {
     Some((version.parse().ok()?, kind))
 }
 
-fn modified_at(object: &ObjectMeta) -> u64 {
+pub(super) fn modified_at(object: &ObjectMeta) -> u64 {
     u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0)
 }

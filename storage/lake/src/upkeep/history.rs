@@ -9,6 +9,7 @@ use std::time::Duration;
 use deltalake::kernel::Protocol;
 
 use super::Settings;
+use crate::shape::{ISOLATION_LEVEL, ISOLATION_PROPERTY};
 
 const DELETED_FILE_RETENTION: &str = "delta.deletedFileRetentionDuration";
 const LOG_RETENTION: &str = "delta.logRetentionDuration";
@@ -23,6 +24,8 @@ type Properties = HashMap<String, String>;
 pub(super) fn wanted(present: &Properties, settings: Settings) -> Vec<(String, String)> {
     let tombstones = settings.tombstone_retention();
     let mut wanted = Vec::new();
+    let level = present.get(ISOLATION_PROPERTY).map_or(ISOLATION_LEVEL, String::as_str);
+    wanted.push((ISOLATION_PROPERTY.to_owned(), level.to_owned()));
     for (key, grace, span) in [
         (DELETED_FILE_RETENTION, settings.vacuum_after, tombstones),
         (LOG_RETENTION, settings.log_retention, settings.log_retention.max(tombstones)),
@@ -43,6 +46,19 @@ pub(super) fn extend(present: &Properties, settings: Settings) -> Settings {
         vacuum_after: longer(DELETED_FILE_RETENTION, settings.vacuum_after),
         log_retention: longer(LOG_RETENTION, settings.log_retention),
         ..settings
+    }
+}
+
+/// How long upkeep keeps a table's history at most, as its properties say.
+pub(super) struct Kept {
+    pub(super) data_files: Option<Duration>,
+    pub(super) log: Option<Duration>,
+}
+
+impl Kept {
+    pub(super) fn of(present: &Properties) -> Self {
+        let span = |key: &str| parse_interval(present.get(key)?);
+        Self { data_files: span(DELETED_FILE_RETENTION), log: span(LOG_RETENTION) }
     }
 }
 

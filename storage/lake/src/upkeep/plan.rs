@@ -19,7 +19,7 @@ use crate::data_file::{DataFile, DataFiles};
 pub(super) const MERGE_BYTES_MAX: u64 = 128 << 20;
 
 /// Most files that one commit removes.
-const COMMIT_FILES_MAX: usize = 1_024;
+pub(super) const COMMIT_FILES_MAX: usize = 1_024;
 
 /// Files that fill a tier: the base of the logarithm in [`tier`].
 const TIER_FILES: usize = 10;

@@ -122,7 +122,8 @@ async fn a_merge_is_abandoned_if_another_tool_deleted_rows_of_it() {
 
     kept.lake.load().await.delete().with_predicate("seq = 3").await.unwrap();
     let operation = DeltaOperation::Optimize { predicate: None, target_size: 1 };
-    let replaced = kept.upkeep.replace("messages", &merge.files, &new, operation, wall()).await;
+    let replaced =
+        kept.upkeep.tables.replace("messages", (&merge.files, &new), operation, wall()).await;
     assert!(!replaced.unwrap());
     assert_eq!(kept.lake.seqs().await, ["a/1: 1 2 4 5 6 7 8 9 10"]);
 }
@@ -159,6 +160,32 @@ async fn retention_deletes_old_days_and_keeps_the_watermark() {
     assert_eq!(kept.lake.seqs().await, ["a/1: 1"]);
     kept.finish(DEFAULTS, UnixMillis(now.max(wall()).0 + 70 * 60_000)).await;
     assert!(!kept.path(PARTITION).exists());
+}
+
+#[tokio::test]
+async fn retention_is_by_table_and_keeps_a_dead_letter_until_it_is_settled() {
+    let mut kept = Kept::new().await;
+    let own = serde_json::json!({"tables": [{"name": "messages", "retention": "never"}]});
+    kept.upkeep.by_table = watch::channel(serde_json::from_value(own).unwrap()).1;
+    for table in ["messages", DEAD_LETTERS] {
+        kept.sink.commit(table, &[rows("a", 1, 0, 1..=3)]).await.unwrap();
+    }
+    let settings = Settings { retention: Some(Duration::from_secs(86_400)), ..DEFAULTS };
+    let mut now = wall().max(rows("a", 1, 0, 1..=1).rows[0].1.published_at).0 + 5 * 86_400_000;
+    for (settled, letters, marks) in [(0..1, "2 3", "1"), (1..3, "", "")] {
+        let settled = rows("a", 1, settled.start, settled.start + 1..=settled.end);
+        kept.sink.commit(SETTLED_LETTERS, &[settled]).await.unwrap();
+        now += 3_600_000;
+        kept.finish(settings, UnixMillis(now)).await;
+        for (table, wanted) in
+            [(DEAD_LETTERS, letters), (SETTLED_LETTERS, marks), ("messages", "1 2 3")]
+        {
+            let found =
+                kept.lake.ask(&format!("SELECT seq FROM {table} ORDER BY 1"), Format::Csv).await;
+            assert_eq!(Vec::from_iter(found.lines().skip(1)).join(" "), wanted, "{table}");
+        }
+    }
+    assert_eq!(kept.failures(), 0);
 }
 
 #[tokio::test]

@@ -52,7 +52,13 @@ impl ProducerContext for Deliveries {
 
 impl Producer {
     /// Fences the earlier producer with this id, and ends its transaction.
-    pub(super) fn open(mut client: ClientConfig, id: &str, end: Instant) -> Result<Self, Failure> {
+    pub(super) fn open(
+        mut client: ClientConfig,
+        id: &str,
+        batch_bytes: usize,
+        end: Instant,
+    ) -> Result<Self, Failure> {
+        client.set("batch.size", batch_bytes.to_string());
         client.set("transactional.id", id).set("queue.buffering.max.messages", "0");
         client.set("delivery.report.only.error", "true");
         let inner: BaseProducer<_> = client.create_with_context(Deliveries::default())?;
@@ -142,7 +148,8 @@ impl Producer {
         first_error();
         self.inner.begin_transaction()?;
         let sent = records.iter().try_for_each(|Record { topic, key, value, headers, time }| {
-            let mut record = BaseRecord::<[u8], [u8]>::to(topic).payload(value);
+            let mut record = BaseRecord::<[u8], [u8]>::to(topic);
+            record.payload = value.as_deref();
             (record.key, record.headers, record.timestamp) =
                 (key.as_deref(), headers.clone(), *time);
             self.inner.send(record).map_err(|(error, _)| error)

@@ -27,7 +27,7 @@ pub(super) struct Reader {
 
 /// The record that sets a key.
 pub(super) fn record(topic: &Arc<str>, key: &str, number: u64) -> Record {
-    let (key, value) = (Some(key.to_owned().into()), number.to_string().into());
+    let (key, value) = (Some(key.to_owned().into()), Some(number.to_string().into()));
     Record { topic: Arc::clone(topic), key, value, headers: None, time: None }
 }
 

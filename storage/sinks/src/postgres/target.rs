@@ -1,5 +1,7 @@
 //! Adds rows to an open transaction: by COPY, by INSERT, or by the operator's statement.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::pin::pin;
 
 use bytes::Bytes;
@@ -12,8 +14,8 @@ use verge_rules::delivery::Faults;
 
 use super::text::{copy_data, mistyped, text_for};
 use super::unavailable;
-use crate::sink::{Columns, Failure, Row, Statement, each, quoted};
-use crate::table::Table;
+use crate::sink::{Columns, Failure, Row, Statement, Upsert, each, quoted};
+use crate::table::{Table, are_alike};
 
 /// Statements that are sent before the first is answered.
 const PIPELINED_MAX: usize = 1_024;
@@ -22,14 +24,19 @@ const PIPELINED_MAX: usize = 1_024;
 const INSERT_CELLS_MAX: usize = 8_192;
 
 pub(super) enum Target {
-    /// Rows are copied into it.
-    Table(String, Columns),
+    /// Rows are added to it, or replace older ones.
+    Table(String, Columns, Option<Upsert>),
     /// It runs for each row.
     Sql(Statement),
 }
 
-/// The last COPY of a transaction: its columns, their types, and its statement.
-pub(super) struct PreparedCopy(String, Vec<Type>, tokio_postgres::Statement);
+/// The last COPY of a transaction.
+pub(super) struct PreparedCopy {
+    names: String,
+    types: Vec<Type>,
+    /// `None` under row-level security, which allows only INSERT.
+    statement: Option<tokio_postgres::Statement>,
+}
 
 impl Target {
     pub(super) async fn add(
@@ -40,7 +47,12 @@ impl Target {
     ) -> Result<(), Failure> {
         match self {
             _ if rows.is_empty() => Ok(()),
-            Self::Table(table, columns) => copy(client, last, table, &columns.table(rows)?).await,
+            Self::Table(table, columns, None) => {
+                copy(client, last, table, &columns.table(rows)?).await
+            }
+            Self::Table(table, columns, Some(how)) => {
+                upsert(client, table, how, &columns.table(rows)?).await
+            }
             Self::Sql(statement) => execute(client, statement, rows).await,
         }
     }
@@ -53,12 +65,65 @@ async fn execute(client: &Client, statement: &Statement, rows: &[Row]) -> Result
         let values: Vec<_> = typed.map(|(value, of)| parameter(text_for(&value, of))).collect();
         Ok::<_, Failure>(client.execute_raw(&prepared, values))
     })?;
+    pipeline(runs, 0).await
+}
+
+/// Runs the statements of the rows from the place `first` on.
+async fn pipeline(
+    runs: Vec<impl Future<Output = Result<u64, tokio_postgres::Error>>>,
+    first: usize,
+) -> Result<(), Failure> {
     // In order, because every statement behind a failed one fails too.
     let mut results = futures::stream::iter(runs).buffered(PIPELINED_MAX).enumerate();
     while let Some((row, result)) = results.next().await {
-        result.map_err(|error| at(Some(row), error))?;
+        result.map_err(|error| at(Some(first + row), error))?;
     }
     Ok(())
+}
+
+/// One statement for each row, because one statement cannot change a row twice.
+async fn upsert(client: &Client, table: &str, how: &Upsert, values: &Table) -> Result<(), Failure> {
+    how.check(values)?;
+    let (mut statements, mut first) = (BTreeMap::new(), 0);
+    for alike in Vec::from_iter(values.rows()).chunk_by(|a, b| are_alike(a, b)) {
+        let prepared = match statements.entry(values.names_of(alike[0])) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                let prepared =
+                    client.prepare(&upsert_statement(table, how, new.key(), marker)).await;
+                new.insert(prepared.map_err(|error| at(Some(first), error))?)
+            }
+        };
+        let run = |row: &&[Value]| {
+            let typed = row.iter().filter(|it| **it != Value::Undefined).zip(prepared.params());
+            let values = Vec::from_iter(typed.map(|(value, of)| parameter(text_for(value, of))));
+            client.execute_raw(&*prepared, values)
+        };
+        pipeline(alike.iter().map(run).collect(), first).await?;
+        first += alike.len();
+    }
+    Ok(())
+}
+
+/// `value` writes the value of a column, by its number from 1.
+pub(super) fn upsert_statement(
+    table: &str,
+    how: &Upsert,
+    names: &[&str],
+    value: fn(usize) -> String,
+) -> String {
+    let name = |name: &str| quoted(name, '"');
+    let columns = Vec::from_iter(names.iter().map(|it| name(it))).join(", ");
+    let values = Vec::from_iter((1..=names.len()).map(value)).join(", ");
+    let key = Vec::from_iter(how.key.iter().map(|it| name(it))).join(", ");
+    let changes =
+        Vec::from_iter(how.replaced(names).map(|it| format!("{0} = excluded.{0}", name(it))));
+    format!(
+        "INSERT INTO {table} AS stored ({columns}) VALUES ({values}) ON CONFLICT ({key}) DO UPDATE SET {} \
+         WHERE stored.{1} IS NULL OR stored.{1} <= excluded.{1}",
+        changes.join(", "),
+        name(&how.order)
+    )
 }
 
 async fn copy(
@@ -68,25 +133,32 @@ async fn copy(
     values: &Table,
 ) -> Result<(), Failure> {
     let names = values.names.iter().map(|name| quoted(name, '"')).collect::<Vec<_>>().join(", ");
-    let prepared = match last.take().filter(|it| it.0 == names) {
+    let prepared = match last.take().filter(|it| it.names == names) {
         Some(same) => same,
         None => {
             let described = client.prepare(&format!("SELECT {names} FROM {table} LIMIT 0")).await?;
-            let statement = client.prepare(&format!("COPY {table} ({names}) FROM STDIN")).await?;
-            PreparedCopy(
-                names,
-                described.columns().iter().map(|it| it.type_().clone()).collect(),
-                statement,
-            )
+            let secured = client
+                .query_typed("SELECT row_security_active($1)", &[(&table, Type::TEXT)])
+                .await?;
+            let statement = match secured.first().and_then(|it| it.try_get(0).ok()) {
+                Some(true) => None,
+                Some(false) | None => {
+                    Some(client.prepare(&format!("COPY {table} ({names}) FROM STDIN")).await?)
+                }
+            };
+            let types = described.columns().iter().map(|it| it.type_().clone()).collect();
+            PreparedCopy { names, types, statement }
         }
     };
-    let PreparedCopy(names, types, statement) = last.insert(prepared);
+    let PreparedCopy { names, types, statement } = last.insert(prepared);
     let faults = mistyped(values, types);
     if !faults.is_empty() {
         return Err(Failure::At(Faults::all(faults)));
-    } else if values.rows().flatten().any(|it| matches!(it, Value::Undefined)) {
-        return insert(client, &format!("{table} ({names})"), values, types).await;
     }
+    let needs_defaults = || values.rows().flatten().any(|it| matches!(it, Value::Undefined));
+    let Some(statement) = statement.as_ref().filter(|_| !needs_defaults()) else {
+        return insert(client, &format!("{table} ({names})"), values, types).await;
+    };
     let data = copy_data(values, types);
     let mut sink = pin!(client.copy_in(statement).await?);
     sink.send(Bytes::from(data)).await?;
@@ -96,7 +168,7 @@ async fn copy(
         .map_err(|error| at(error.as_db_error().and_then(|it| copied_row(it.where_()?)), error))
 }
 
-/// For rows that lack fields of others. Before PostgreSQL 16, COPY cannot ask for a default.
+/// Where COPY does not work. Before PostgreSQL 16, it cannot ask for a default.
 async fn insert(
     client: &Client,
     into: &str,

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use verge_broker_types::row_marks::Author;
 use verge_mesh_proto::handover::{Body, HandoverFrame, SealedHeader};
 use verge_model::{Claim, Mutation, Now};
 use verge_storage::Batch;
@@ -13,6 +14,7 @@ use super::receipts::{Observed, Receipt, Slot};
 use super::sealed::SealedLogs;
 use super::senders::Senders;
 use crate::record::will_to_record;
+use crate::rules::order::Tails;
 use crate::shard::session::{Session, cursor_of};
 use crate::shared::NodeShared;
 
@@ -68,6 +70,12 @@ pub(super) fn encode(session: &mut Session, claim: Claim, shared: &NodeShared, n
     .into()
 }
 
+/// The same frame, once all rows of its client are committed.
+pub(in crate::shard) fn with_tails(frame: Bytes, author: Author, shared: &NodeShared) -> Bytes {
+    let Some(tails) = Tails::of(author, shared) else { return frame };
+    postcard::to_extend(&tails, Vec::from(frame)).expect("numbers can be encoded").into()
+}
+
 /// Older nodes would lose the id of a Will that has its origin.
 fn header_of(session: &mut Session, has_older_nodes: bool) -> SealedHeader {
     session.say_all();
@@ -106,14 +114,15 @@ impl Heard {
 }
 
 impl Session {
-    /// Keeps the trailer of a frame until its header is taken in.
-    pub(in crate::shard) fn note_trailer(&mut self, segment: Claim, frame: &[u8]) {
-        if let Some(segment) = self.moving.segment_mut(segment).filter(|it| it.import.is_asking()) {
-            segment.trailer = postcard::from_bytes(holders::after_marks(frame)).ok();
-            segment.had_rival |= segment.trailer.as_ref().is_some_and(|it| it.had_rival);
-            let senders = segment.trailer.as_mut().map(|it| std::mem::take(&mut it.senders));
-            segment.senders = senders.unwrap_or_default();
-        }
+    /// Keeps the trailer of a frame until its header is taken in. Returns what follows it.
+    pub(in crate::shard) fn note_trailer(&mut self, segment: Claim, frame: &[u8]) -> Option<Tails> {
+        let segment = self.moving.segment_mut(segment).filter(|it| it.import.is_asking())?;
+        let (trailer, rest) = postcard::take_from_bytes(holders::after_marks(frame)).ok().unzip();
+        segment.trailer = trailer;
+        segment.had_rival |= segment.trailer.as_ref().is_some_and(|it| it.had_rival);
+        let senders = segment.trailer.as_mut().map(|it| std::mem::take(&mut it.senders));
+        segment.senders = senders.unwrap_or_default();
+        postcard::from_bytes(rest?).ok()
     }
 
     /// Merges the receipts of a header, whose segments are known by now.

@@ -67,7 +67,7 @@ mod doubt_wait;
 pub(super) mod drain;
 mod facade;
 pub(super) mod fence;
-mod header;
+pub(super) mod header;
 mod held_packets;
 pub mod history;
 mod hold_back;

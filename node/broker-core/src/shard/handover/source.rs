@@ -276,6 +276,10 @@ impl Shard {
         }
         if Mutation::SealedBeforeCommit.is_on() {
             self.send_handover(from, frame);
+        } else if self.shared.sql.is_active() && from != self.config.node {
+            let frame =
+                Box::new((frame, verge_broker_types::row_marks::Author::of(&client.author())));
+            self.turn.when_durable(Effect::Header { to: from, frame });
         } else {
             self.turn.when_durable(Effect::Handover { to: from, frame });
         }

@@ -194,6 +194,7 @@ Err(cause) => tracing::warn!(source = &**source.text(), %cause, "a bridged messa
         let mut is_taken = false;
         let stored = self.with_run(now, |run| {
             run.publisher = author.map(Publisher::named);
+            run.mark_rows_of(author.cloned());
             is_taken = run.outputs(&function, effects, callers);
         });
         if stored { self.turn.when_durable(Effect::Custody(custody)) } else { custody.0(is_taken) }

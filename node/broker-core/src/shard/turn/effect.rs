@@ -45,6 +45,8 @@ pub(in crate::shard) enum Effect {
     Connected { conn: ConnId, session: SessionNo, session_present: bool },
     /// Send a frame to another node.
     Handover { to: NodeKey, frame: Bytes },
+    /// Send a header, with the ends of the outbox streams that have rows of its client.
+    Header { to: NodeKey, frame: Box<(Bytes, verge_broker_types::row_marks::Author)> },
     /// A sealed log may be given: what its client published here is elsewhere too.
     Vouch(SessionNo),
     /// What is in flight may be sent again: its packet ids are elsewhere too.
@@ -126,6 +128,7 @@ impl Effect {
             | Self::Connected { .. }
             | Self::Release { .. }
             | Self::Handover { .. }
+            | Self::Header { .. }
             | Self::Vouch(_)
             | Self::Resend(_)
             | Self::Trail { .. }

@@ -34,7 +34,7 @@ impl Writer {
                 let settled =
                     rows.iter().take_while(|it| self.settled.contains(&id_of(it))).count();
                 if settled > 0 {
-                    self.write(&rows[..settled], logs).await?;
+                    self.write(&rows[..settled], logs, &[]).await?;
                 }
                 Err(Failure::Refused(cause))
             }

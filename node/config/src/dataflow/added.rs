@@ -1,0 +1,252 @@
+//! The added keys of sinks, webhooks, bridges, the uplink and the lake.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use verge_client::Address;
+use verge_mesh_proto::uplink::is_stream_name;
+
+use super::{BridgeSection, SinkSection, applies};
+use crate::ConfigError;
+use crate::check::wrong;
+use crate::text::{Span, SpanOrNever, Text};
+
+/// Most entries of `bridges.fallback_urls`, `sinks.upsert` and `sinks.message_indexes`.
+const LIST_MAX: usize = 16;
+
+/// Most entries of `[[lake.tables]]`.
+const TABLES_MAX: usize = 256;
+
+/// The added keys of `[[sinks]]`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct AddedSink {
+    /// A field to add to each row, with a number that orders the rows of its client.
+    pub order_field: Option<String>,
+    /// How long rows wait for those that a client has left at its previous node.
+    pub order_wait: Text<Span>,
+    /// The columns of a unique key. A row replaces an older one with the same values.
+    pub upsert: Vec<String>,
+    /// The id with which Schema Registry's framing begins each value.
+    pub schema_id: Option<u32>,
+    /// The place of a Protobuf message type in that schema.
+    pub message_indexes: Vec<u32>,
+    /// The time of Kafka's records.
+    pub record_time: RecordTime,
+}
+
+/// `sinks.record_time`
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RecordTime {
+    /// When the rule made the row, if the topic takes that.
+    Rule,
+    /// When the record is sent.
+    Sending,
+}
+
+/// The added keys of `[[webhooks]]`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct AddedWebhook {
+    /// See [`AddedSink::order_field`].
+    pub order_field: Option<String>,
+}
+
+/// The added keys of `[[bridges]]`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct AddedBridge {
+    /// Tried in turn when a connection fails.
+    pub fallback_urls: Vec<String>,
+}
+
+/// The added keys of `[uplink]`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AddedUplink {
+    /// How long a node keeps the rows that it has sent to a sink.
+    pub keep_sent: Text<Span>,
+}
+
+/// The added keys of `[lake]`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AddedLake {
+    /// `[[lake.tables]]`
+    pub tables: Vec<TableSection>,
+}
+
+/// `[[lake.tables]]`
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TableSection {
+    /// The table.
+    pub name: String,
+    /// In place of `lake.retention`.
+    pub retention: Text<SpanOrNever>,
+}
+
+/// What is wrong with an added key of an entry.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Fault {
+    #[error("{key}: does not apply to type \"{kind}\"")]
+    DoesNotApply { key: String, kind: &'static str },
+    #[error("{0}: at most {LIST_MAX} entries")]
+    TooMany(&'static str),
+    #[error("upsert: needs table and order_field; with sql, compare the order in the statement")]
+    UpsertAlone,
+    #[error("upsert: columns lacks {0:?}")]
+    LacksColumn(String),
+    #[error("message_indexes: needs schema_id")]
+    IndexesAlone,
+    #[error("schema_id: at most {}", i32::MAX)]
+    SchemaId,
+    #[error("fallback_urls: {0:?}: expected an address with the scheme of url")]
+    Fallback(String),
+    #[error("name: expected a table's name, which no other entry has")]
+    TableName,
+    #[error("retention: \"0s\" would delete every row: set an age, or never")]
+    NoRetention,
+}
+
+impl Default for AddedSink {
+    fn default() -> Self {
+        Self {
+            order_field: None,
+            order_wait: Text(Span(Duration::from_secs(10))),
+            upsert: Vec::new(),
+            schema_id: None,
+            message_indexes: Vec::new(),
+            record_time: RecordTime::Rule,
+        }
+    }
+}
+
+impl Default for AddedUplink {
+    fn default() -> Self {
+        Self { keep_sent: Text(Span(Duration::from_secs(3_600))) }
+    }
+}
+
+impl AddedSink {
+    fn check(&self, section: &SinkSection) -> Result<(), Fault> {
+        let kind = section.kind.as_str();
+        let tree = |keys: &Self| serde_json::to_value(keys).unwrap_or_default();
+        let (given, defaults) = (tree(self), tree(&Self::default()));
+        let mut keys = given.as_object().into_iter().flatten();
+        if let Some((key, _)) = keys.find(|(key, it)| !applies(kind, key) && **it != defaults[key])
+        {
+            return Err(Fault::DoesNotApply { key: key.clone(), kind });
+        }
+        let mut needed = self.upsert.iter().chain(&self.order_field);
+        let is_mapped = !self.upsert.is_empty() && !section.columns.is_empty();
+        let missing = needed.find(|it| is_mapped && !section.columns.contains_key(*it));
+        if self.upsert.len() > LIST_MAX {
+            Err(Fault::TooMany("upsert"))
+        } else if self.message_indexes.len() > LIST_MAX {
+            Err(Fault::TooMany("message_indexes"))
+        } else if !self.upsert.is_empty() && (section.sql.is_some() || self.order_field.is_none()) {
+            Err(Fault::UpsertAlone)
+        } else if self.schema_id.is_none() && !self.message_indexes.is_empty() {
+            Err(Fault::IndexesAlone)
+        } else if self.schema_id.is_some_and(|id| i32::try_from(id).is_err()) {
+            Err(Fault::SchemaId)
+        } else {
+            missing.map_or(Ok(()), |column| Err(Fault::LacksColumn(column.clone())))
+        }
+    }
+}
+
+impl AddedBridge {
+    fn check(&self, section: &BridgeSection) -> Result<(), Fault> {
+        let scheme = |url: &str| url.parse::<Address>().ok().map(|it| it.scheme);
+        match self.fallback_urls.iter().find(|it| scheme(it) != scheme(&section.url)) {
+            Some(url) => Err(Fault::Fallback(url.clone())),
+            None if self.fallback_urls.len() > LIST_MAX => Err(Fault::TooMany("fallback_urls")),
+            None => Ok(()),
+        }
+    }
+}
+
+impl AddedLake {
+    fn check_table(&self, table: &TableSection) -> Result<(), Fault> {
+        let namesakes = self.tables.iter().filter(|it| it.name == table.name).count();
+        if !is_stream_name(&table.name) || namesakes > 1 {
+            return Err(Fault::TableName);
+        }
+        let is_zero = table.retention.0.0.is_some_and(|age| age.is_zero());
+        if is_zero { Err(Fault::NoRetention) } else { Ok(()) }
+    }
+}
+
+pub(crate) fn check(
+    added: &crate::added::Added,
+    config: &crate::Config,
+) -> Result<(), ConfigError> {
+    let tables = &added.lake.tables;
+    if tables.len() > TABLES_MAX {
+        return wrong(format!("lake.tables: at most {TABLES_MAX} entries"));
+    }
+    each("sinks", added.sinks.iter().zip(&config.sinks).map(|(it, section)| it.check(section)))?;
+    each(
+        "bridges",
+        added.bridges.iter().zip(&config.bridges).map(|(it, section)| it.check(section)),
+    )?;
+    each("lake.tables", tables.iter().map(|it| added.lake.check_table(it)))
+}
+
+fn each(list: &str, outcomes: impl Iterator<Item = Result<(), Fault>>) -> Result<(), ConfigError> {
+    let first = outcomes.enumerate().find_map(|(index, it)| Some((index, it.err()?)));
+    first.map_or(Ok(()), |(index, fault)| wrong(format!("{list}[{index}].{fault}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_model::Role;
+
+    use crate::Loader;
+
+    #[test]
+    fn an_added_key_that_would_have_no_effect_is_refused() {
+        let postgres = "name = 'a', type = 'postgres', url = 'postgres://h/d', table = 't'";
+        let kafka = "name = 'a', type = 'kafka', brokers = ['h:1'], topic = 't'";
+        for (setting, said) in [
+            (format!("sinks=[{{ {postgres}, upsert = ['car'], order_field = 'o' }}]"), ""),
+            (format!("sinks=[{{ {postgres}, upsert = ['car'] }}]"), "sinks[0].upsert: needs"),
+            (
+                format!(
+                    "sinks=[{{ {postgres}, upsert = ['car'], order_field = 'o', columns = {{ car = 'x' }} }}]"
+                ),
+                "columns lacks \"o\"",
+            ),
+            (format!("sinks=[{{ {postgres}, schema_id = 1 }}]"), "schema_id: does not apply"),
+            (format!("sinks=[{{ {kafka}, schema_id = 1, message_indexes = [0] }}]"), ""),
+            (format!("sinks=[{{ {kafka}, message_indexes = [0] }}]"), "needs schema_id"),
+            (
+                "bridges=[{ name = 'b', url = 'tcp://a:1', fallback_urls = ['tcp://b:1'] }]".into(),
+                "",
+            ),
+            (
+                "bridges=[{ name = 'b', url = 'tls://a:1', fallback_urls = ['tcp://b:1'] }]".into(),
+                "scheme",
+            ),
+            ("lake.tables=[{ name = 'messages', retention = 'never' }]".into(), ""),
+            ("lake.tables=[{ name = 'messages', retention = '0s' }]".into(), "every row"),
+            ("lake.tables=[{ name = 'Messages', retention = '1d' }]".into(), "tables[0].name"),
+        ] {
+            let mut loader = Loader::new();
+            loader.set(&setting).unwrap();
+            let loaded = loader.resolve(Role::Cloud).and_then(|it| it.with_added_checked());
+            let error = loaded.err().map(|it| it.to_string()).unwrap_or_default();
+            assert!(
+                error.contains(said) && error.is_empty() == said.is_empty(),
+                "{setting}: {error}"
+            );
+        }
+    }
+}

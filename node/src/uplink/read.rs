@@ -1,0 +1,176 @@
+//! Reads the rows of one batch, on a thread that may block.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use verge_broker_types::row_marks::RowMarks;
+use verge_mesh_proto::uplink::{ENCODING_ZSTD_ROWS, EncodedRows, encode_rows};
+use verge_model::client_id_of;
+use verge_storage::internal::sent_rows::SentRows;
+use verge_storage::record::{OutboxRecord, Record as _};
+use verge_storage::{LogKey, Store, StoreError};
+
+/// zstd's level: above it, time grows faster than the batch shrinks.
+const COMPRESSION_LEVEL: i32 = 3;
+
+/// What an earlier release of the cloud tier must not get.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Strip {
+    Nothing,
+    Principals,
+    Marks,
+}
+
+pub(super) struct Request {
+    pub(super) log: LogKey,
+    pub(super) range: Range<u64>,
+    pub(super) rows_max: usize,
+    pub(super) bytes_max: usize,
+    pub(super) strip: Strip,
+    /// Where to look for rows that the log no longer has.
+    pub(super) sent: Option<SentRows>,
+}
+
+impl Request {
+    /// Reads and compresses rows; `None` if there are none.
+    ///
+    /// They are synced first, whatever their promise: the sequence of a row that a power failure takes is given to
+    /// another, which the cloud tier would pass over as one that it has.
+    pub(super) fn run(&self, store: &dyn Store) -> Result<Option<EncodedRows>, StoreError> {
+        let Self { log, ref range, rows_max, bytes_max, .. } = *self;
+        let trimmed = range.start..range.end.min(store.log_bounds(log)?.first);
+        let (mut rows, last) = match self.sent.as_ref().filter(|_| !trimmed.is_empty()) {
+            Some(sent) => super::copies::read((sent, store), trimmed, rows_max, bytes_max)?,
+            None => {
+                let rows = store.read_log(log, range.start, rows_max, bytes_max)?;
+                // If the outbox's bound has dropped the rest of the range, the batch is empty.
+                let Some(last) = rows.last().map(|(last, _)| (range.end - 1).min(*last)) else {
+                    return Ok(None);
+                };
+                (rows, last)
+            }
+        };
+        rows.retain_mut(|(seq, row)| *seq <= last && self.strip.apply(row));
+        store.sync()?;
+        let raw = encode_rows(&rows);
+        let io = |detail: String| StoreError::Io { detail };
+        let raw_len = u32::try_from(raw.len()).map_err(|error| io(error.to_string()))?;
+        let packed =
+            zstd::bulk::compress(&raw, COMPRESSION_LEVEL).map_err(|error| io(error.to_string()))?;
+        let bytes = Bytes::from(packed);
+        Ok(Some(EncodedRows { last, encoding: ENCODING_ZSTD_ROWS, raw_len, bytes }))
+    }
+}
+
+impl Strip {
+    /// Returns false for a row that is left out.
+    fn apply(self, row: &mut Bytes) -> bool {
+        let record = (self != Self::Nothing).then(|| OutboxRecord::decode(row).ok());
+        let Some(record) = record.flatten() else { return true };
+        let client_id = match self {
+            Self::Marks
+                if RowMarks::parse(&record.client_id, record.published_at).after.is_some() =>
+            {
+                return false;
+            }
+            Self::Marks => RowMarks::strip(&record.client_id).into(),
+            Self::Principals | Self::Nothing => client_id_of(&record.client_id),
+        };
+        *row = OutboxRecord { client_id, ..record }.encode();
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_mesh_proto::uplink::decode_rows;
+    use verge_model::{MessageId, NodeKey, UnixMillis};
+    use verge_storage::internal::sent_rows::Limits;
+    use verge_storage::memory::Crash;
+    use verge_storage::{Batch, MemoryStore};
+
+    use super::*;
+
+    const LOG: LogKey = LogKey::Outbox { stream: 5 };
+
+    fn record(seq: u64, client_id: &str) -> OutboxRecord {
+        OutboxRecord {
+            id: MessageId { node: NodeKey(1), incarnation: 1, seq },
+            published_at: UnixMillis(seq),
+            client_id: client_id.into(),
+            topic: "a".into(),
+            qos: 1,
+            payload: Bytes::from_static(b"x"),
+        }
+    }
+
+    fn store_with(client_ids: &[&str]) -> MemoryStore {
+        let (store, mut batch) = (MemoryStore::new(&"r-1".parse().unwrap(), 7), Batch::new());
+        (1..).zip(client_ids).for_each(|(seq, id)| batch.append_outbox(5, &record(seq, id)));
+        store.commit(&[batch], false).unwrap();
+        store
+    }
+
+    fn request(range: Range<u64>) -> Request {
+        Request {
+            log: LOG,
+            range,
+            rows_max: 3,
+            bytes_max: 1 << 20,
+            strip: Strip::Nothing,
+            sent: None,
+        }
+    }
+
+    fn rows(read: &EncodedRows) -> Vec<(u64, OutboxRecord)> {
+        let raw = zstd::bulk::decompress(&read.bytes, read.raw_len as usize).unwrap();
+        decode_rows(&raw, 1, read.last).unwrap()
+    }
+
+    #[test]
+    fn rows_are_read_in_order_and_unpack_as_written() {
+        let store = store_with(&["v"; 5]);
+        let read = request(2..9).run(&store).unwrap().unwrap();
+        assert_eq!(
+            (read.last, rows(&read)),
+            (4, [2, 3, 4].map(|seq| (seq, record(seq, "v"))).into())
+        );
+        assert_eq!(request(6..9).run(&store).unwrap(), None);
+
+        let disk = store.durable_copy(Crash::Power);
+        let store = MemoryStore::open(disk, &store.identity().node_id, 7).unwrap();
+        assert!(
+            store.log_bounds(LOG).unwrap().next > read.last,
+            "what has left is not numbered again"
+        );
+    }
+
+    #[test]
+    fn an_earlier_release_gets_no_marks_and_no_barrier() {
+        let store = store_with(&["r\t1", "\t0,a,b,c", "r"]);
+        let read = Request { strip: Strip::Marks, ..request(1..9) }.run(&store).unwrap().unwrap();
+        assert_eq!(rows(&read), [1, 3].map(|seq| (seq, record(seq, "r"))));
+    }
+
+    #[test]
+    fn trimmed_rows_come_from_their_copies_and_the_others_as_a_gap() {
+        let (store, mut batch) = (store_with(&["v"; 9]), Batch::new());
+        let mut sent = SentRows::load(&store, 5).unwrap();
+        let limits = Limits { age: std::time::Duration::from_secs(60), bytes: 1 << 20 };
+        for from in [3, 4] {
+            let read = request(from..9).run(&store).unwrap().unwrap();
+            sent.add((from..=read.last, read.bytes), limits, UnixMillis(0), &mut batch);
+        }
+        batch.trim(LOG, 8);
+        store.commit(&[batch], false).unwrap();
+        let read = |from| {
+            let request = Request { sent: Some(sent.clone()), ..request(from..u64::MAX) };
+            let read = request.run(&store).unwrap().unwrap();
+            (Vec::from_iter(rows(&read).into_iter().map(|(seq, _)| seq)), read.last)
+        };
+        assert_eq!(
+            [1, 6, 7, 9].map(read),
+            [(vec![3, 4, 5], 5), (vec![6], 8), (vec![], 8), (vec![9], 9)]
+        );
+    }
+}

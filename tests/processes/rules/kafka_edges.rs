@@ -1,0 +1,91 @@
+//! What the Kafka sink and source do with a topic's configuration, and with a topic that changes.
+
+use serde_json::json;
+
+use super::kafka::{create_topic, python, with_topic};
+use super::{configured, connected, rule, send, subscriber};
+use crate::site::Site;
+use crate::time::until;
+
+#[test]
+fn a_compacted_topic_gets_framed_values_and_tombstones_and_no_record_that_it_would_refuse() {
+    let (site, server) = (Site::new(), &with_topic());
+    create_topic(
+        server,
+        "'c', 1, 1, config={'cleanup.policy': 'compact', 'max.message.bytes': '2000'}",
+    );
+    let sql = "SELECT payload.key AS k, payload.value AS v FROM 'up'";
+    let toml = rule("r", sql, "{ type = 'sink', name = 'out' }");
+    let node = configured(&site, site.mesh_node("origin", "rsu", &[]), &toml).started();
+    let mut car = connected(&node, "car");
+    for row in [
+        json!({"key": "a", "value": "1"}),
+        json!({"value": "no key"}),
+        json!({"key": "b", "value": "x".repeat(3_000)}),
+        json!({"key": "a", "value": null}),
+    ] {
+        send(&mut car, "up", &row);
+    }
+    let toml = format!(
+        "[[sinks]]\nname = 'out'\ntype = 'kafka'\nbrokers = ['{}']\ntopic = 'c'\nkey = '${{k}}'\n\
+         value = '${{v}}'\nheaders = {{ h = '${{missing}}' }}\nschema_id = 258",
+        server.addr
+    );
+    let cloud = configured(&site, site.cloud("cloud", &[&node]), &toml).started();
+    until("all are settled", || cloud.metric("verge_sink_rows_total", "out") == 2);
+    assert_eq!(cloud.list("dead-letters").len(), 2);
+    let read = r#"
+consumer = k.Consumer({**server, "group.id": "test", "isolation.level": "read_uncommitted", "enable.partition.eof": True})
+consumer.assign([k.TopicPartition("c", 0, k.OFFSET_BEGINNING)])
+while not (record := consumer.poll(20)).error():
+    print(record.key(), record.value(), record.headers() or None)
+"#;
+    assert_eq!(python(server, read), "b'a' b'\\x00\\x00\\x00\\x01\\x021' None\nb'a' None None\n");
+}
+
+#[test]
+fn a_source_follows_added_partitions_a_topic_made_again_and_a_node_that_is_gone() {
+    let (site, server) = (Site::new(), &with_topic());
+    let produce = |partition: u32, values: &str| {
+        let each = format!("p.produce('t', value, 'car', partition={partition})");
+        python(
+            server,
+            &format!(
+                "p = k.Producer(server)\nfor value in '{values}': {each}\nassert p.flush(20) == 0"
+            ),
+        );
+    };
+    let administer = |call: &str| {
+        let code = format!(
+            "admin = k.admin.AdminClient(server)\nfor it in admin.{call}.values(): it.result()"
+        );
+        python(server, &code)
+    };
+    let node = site.mesh_node("region", "regional", &[]).started();
+    let mut car = subscriber(&node, "car", "cmd/car");
+    let toml = format!(
+        "[[bridges]]\nname = 'mesh'\nurl = 'tcp://{}'\nfallback_urls = ['tcp://{}']\ntopic = 'cmd/${{key}}'\n\
+         [[sources]]\nname = 'commands'\nbrokers = ['{}']\ntopics = ['t']\nbridge = 'mesh'\n",
+        crate::ports::free(),
+        node.mqtt,
+        server.addr
+    );
+    let _cloud = configured(&site, site.cloud("cloud", &[&node]), &toml).started();
+    let mut receives = |values: &str| {
+        let mut got = String::new();
+        while got != values {
+            // Delivery is at least once.
+            got.extend(car.next().text().chars().filter(|it| values.contains(*it)));
+            assert!(values.starts_with(&got), "{got} instead of {values}");
+        }
+    };
+    produce(0, "abc");
+    receives("abc");
+    administer("create_partitions([k.admin.NewPartitions('t', 2)])");
+    produce(1, "d");
+    receives("d");
+    administer("delete_topics(['t'])");
+    create_topic(server, "'t', 1, 1");
+    produce(0, "efghi");
+    receives("efghi");
+}

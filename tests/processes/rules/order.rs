@@ -1,0 +1,170 @@
+//! The rows of a vehicle keep their order when it roams.
+//!
+//! `VERGE_SINK_KILLS` sets how often the nodes and the cloud tier are killed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Value, json};
+use verge_mqtt_proto::QoS;
+
+use super::actions::logged_rows;
+use super::contract::{kills, lines};
+use super::{configured, rule, send};
+use crate::background::beside;
+use crate::client::Client;
+use crate::node::{Node, linked};
+use crate::programs::output_of;
+use crate::servers::{PASSWORD, Server};
+use crate::site::Site;
+use crate::time::{SOON, millis, now, pause, until};
+
+const SELECT: &str = "SELECT clientid AS car, payload.n AS n, '' AS text FROM 'up'";
+
+const CARS: usize = 8;
+
+/// Two nodes with these actions. The first lingers longer, so the second's rows would overtake its.
+fn nodes(site: &Site, actions: &str, toml: &str) -> [Node; 2] {
+    let toml = rule("r", SELECT, actions) + toml;
+    let node = |name, join: &[&Node], linger| {
+        configured(site, site.mesh_node(name, "regional", join), &toml).with([linger]).started()
+    };
+    let a = node("a", &[], "uplink.linger=300ms");
+    let b = node("b", &[&a], "uplink.linger=10ms");
+    linked(&[&a, &b]);
+    [a, b]
+}
+
+fn postgres_sink(server: &Server, more: &str) -> String {
+    let url = format!("postgres://verge@{}/postgres", server.addr);
+    format!(
+        "[[sinks]]\nname = 'out'\ntype = 'postgres'\nurl = '{url}'\nsecret_env = 'SECRET'\ntable = 't'\n{more}"
+    )
+}
+
+fn table(server: &Server, order: &str) -> Vec<Value> {
+    lines(&output_of(&mut server.psql(&format!("SELECT to_json(t) FROM t ORDER BY {order}"))))
+}
+
+/// Each vehicle numbers its reports, and moves after each few. Returns how many each has sent.
+fn drive(nodes: [SocketAddr; 2], is_over: &AtomicBool) -> BTreeMap<String, Vec<u64>> {
+    let mut rng = StdRng::seed_from_u64(84);
+    let mut cars = Vec::from_iter((0..CARS).map(|it| (Client::v5(&format!("car-{it}")), 0)));
+    while !is_over.load(Ordering::Acquire) {
+        let (car, last) = &mut cars[rng.random_range(0..CARS)];
+        let first = rng.random_range(0..2);
+        if car.try_connect(nodes[first]).is_err() {
+            pause(millis(20));
+            continue;
+        }
+        for _ in 0..rng.random_range(1..4) {
+            *last += 1;
+            car.publish("up", &json!({ "n": last }).to_string(), QoS::ExactlyOnce);
+        }
+        let deadline = now() + SOON;
+        while !car.is_settled() {
+            assert!(now() < deadline, "{} has no acknowledgement", car.id());
+            // Its session is at that node, and it waits for that to return.
+            if !car.is_connected() && car.try_connect(nodes[first]).is_err() {
+                pause(millis(20));
+            }
+            car.work(millis(1));
+        }
+    }
+    cars.into_iter().map(|(car, last)| (car.id().to_owned(), (1..=last).collect())).collect()
+}
+
+fn by_car(rows: impl IntoIterator<Item = Value>) -> BTreeMap<String, Vec<u64>> {
+    let mut cars = BTreeMap::<String, Vec<u64>>::new();
+    for row in rows {
+        let car = row["car"].as_str().unwrap().to_owned();
+        cars.entry(car).or_default().push(row["n"].as_u64().unwrap());
+    }
+    cars
+}
+
+fn count(cars: &BTreeMap<String, Vec<u64>>) -> usize {
+    cars.values().map(Vec::len).sum()
+}
+
+#[test]
+fn no_row_of_a_roaming_vehicle_is_lost_doubled_or_out_of_order_through_kills() {
+    let site = Site::new();
+    let server = Server::postgres(
+        "CREATE TABLE t (car text, n int, text text, o bigint, arrival bigserial)",
+    );
+    let [a, b] = nodes(&site, "{ type = 'sink', name = 'out' }", "");
+    // A loaded machine can take longer for a restart than the default wait.
+    let sink = postgres_sink(&server, "order_field = 'o'\norder_wait = '2m'");
+    let cloud = configured(&site, site.cloud("cloud", &[&a, &b]), &sink).env("SECRET", PASSWORD);
+    let mut all = [a, b, cloud.started()];
+    let addresses = [all[0].mqtt, all[1].mqtt];
+    let sent = beside(
+        |is_over| drive(addresses, is_over),
+        || {
+            let mut rng = StdRng::seed_from_u64(50);
+            for kill in 0..kills() {
+                let before = all[2].metric("verge_sink_rows_total", "out");
+                until("rows flow", || all[2].metric("verge_sink_rows_total", "out") > before + 20);
+                pause(millis(rng.random_range(0..300)));
+                all[kill % 3].kill();
+                all[kill % 3].start();
+            }
+        },
+    );
+    until("all rows are there", || table(&server, "arrival").len() >= count(&sent));
+    assert_eq!(by_car(table(&server, "arrival")), sent);
+    assert_eq!(by_car(table(&server, "o")), sent);
+    println!("{} rows, {} kills", count(&sent), kills());
+}
+
+#[test]
+fn a_webhook_gets_the_rows_of_a_vehicle_from_its_old_node_first() {
+    let (site, server) = (Site::new(), Server::webhook());
+    let toml =
+        format!("[[webhooks]]\nname = 'out'\nurl = 'http://{}/'\norder_field = 'o'\n", server.addr);
+    let [a, b] = nodes(&site, "{ type = 'webhook', name = 'out' }", &toml);
+    let mut car = Client::v5("car");
+    server.signal("STOP");
+    for (node, numbers) in [(&a, 1..=30), (&b, 31..=32), (&a, 33..=34)] {
+        car.connect(node.mqtt);
+        numbers.for_each(|n| send(&mut car, "up", &json!({ "n": n })));
+    }
+    server.signal("CONT");
+    let rows = || {
+        let mut seen = BTreeSet::new();
+        Vec::from_iter(logged_rows(&server).into_iter().filter(|it| seen.insert(it["n"].as_u64())))
+    };
+    until("all rows are there", || rows().len() == 34);
+    assert_eq!(by_car(rows())["car"], Vec::from_iter(1..=34));
+    assert!(rows().iter().map(|it| it["o"].as_u64().unwrap()).is_sorted_by(|a, b| a < b));
+}
+
+#[test]
+fn an_upsert_keeps_the_newer_row_when_the_older_comes_from_a_node_that_was_away() {
+    let site = Site::new();
+    let server =
+        Server::postgres("CREATE TABLE t (car text PRIMARY KEY, n int, text text, o bigint)");
+    let [mut a, b] = nodes(&site, "{ type = 'sink', name = 'out' }", "");
+    let (mut car, mut other) = (Client::v5("car"), Client::v5("other"));
+    car.connect(a.mqtt);
+    send(&mut car, "up", &json!({"n": 1}));
+    other.connect(a.mqtt);
+    (1..=3).for_each(|n| send(&mut other, "up", &json!({ "n": n })));
+    car.connect(b.mqtt);
+    send(&mut car, "up", &json!({"n": 2}));
+    a.kill();
+
+    let sink = postgres_sink(&server, "order_field = 'o'\nupsert = ['car']\norder_wait = '1s'");
+    let cloud =
+        configured(&site, site.cloud("cloud", &[&b]), &sink).env("SECRET", PASSWORD).started();
+    let state = || json!(by_car(table(&server, "car")));
+    until("the wait for the old node has ended", || state() == json!({"car": [2]}));
+    assert_eq!(cloud.metric("verge_sink_order_given_up_total", "out"), 1);
+    a.start();
+    until("its rows have come", || a.metric("verge_outbox_rows", "out") == 0);
+    assert_eq!(state(), json!({"car": [2], "other": [3]}));
+}
