@@ -135,6 +135,8 @@ pub(crate) struct Client {
     pub(crate) returns_token: bool,
     /// Where the server last sent it.
     pub(crate) sent_to: Option<SocketAddr>,
+    /// The attempt that each message of a work queue has named.
+    pub(crate) attempts: Vec<u32>,
     /// Why the server ended the last connection, if it said so.
     pub(crate) farewell: Option<ReasonCode>,
     /// Messages that the server has taken over.
@@ -181,6 +183,7 @@ impl Client {
             told: Vec::new(),
             returns_token: false,
             sent_to: None,
+            attempts: Vec::new(),
             farewell: None,
             acknowledged: 0,
             refused: None,
@@ -505,7 +508,12 @@ impl Client {
 
     fn handle(&mut self, packet: &Packet<'_>) {
         match packet {
-            Packet::Publish(publish) => self.handle_publish(publish),
+            Packet::Publish(publish) => {
+                let mut all = publish.properties.user_properties.iter();
+                let attempt = all.find(|(name, _)| *name == "verge-attempt");
+                self.attempts.extend(attempt.and_then(|(_, it)| it.parse::<u32>().ok()));
+                self.handle_publish(publish);
+            }
             Packet::Ack(ack) => self.handle_ack(ack),
             Packet::Suback(suback) => self.granted = Some(suback.reasons.iter().collect()),
             Packet::Disconnect(disconnect) => {

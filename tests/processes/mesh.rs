@@ -31,6 +31,7 @@ mod restored;
 mod stalls;
 mod storms;
 mod things;
+mod things_edges;
 mod topology;
 mod traffic;
 mod versions;

@@ -43,7 +43,7 @@ use crate::retained::RetainedValue;
 use crate::router::narrow::Whence;
 use crate::router::{Audience, Match, Matches, Origin};
 use crate::rules::Interest;
-use crate::shard::api::{Delivery, ShardIndex};
+use crate::shard::api::{Delivery, SessionNo, ShardIndex};
 use crate::shared::NodeShared;
 use crate::topic_policy::{RuleOutcome, Scope};
 use crate::topics::{Topic, Topics};
@@ -311,6 +311,24 @@ impl Planner {
         plan.recipients = self.matches.locals.len();
         self.deliver(self.matches.locals.iter(), message, now, batch, &mut plan);
         plan
+    }
+
+    /// Plans a message for one session alone, if that is here and subscribes to it above QoS 0.
+    pub(crate) fn plan_for_session(
+        &mut self,
+        session: SessionNo,
+        message: &Arc<Message>,
+        now: Now,
+        batch: &mut Batch,
+    ) -> Option<Plan> {
+        let (topic, publisher) = (message.topic.as_str(), &message.publisher);
+        self.shared.router.matches(topic, Origin::Node, publisher, &mut self.matches);
+        let found = self.matches.locals.iter().find(|found| {
+            found.session == session && found.share.is_none() && found.qos != QoS::AtMostOnce
+        })?;
+        let mut plan = Plan { recipients: 1, ..Plan::default() };
+        self.deliver(std::iter::once(found), message, now, batch, &mut plan);
+        Some(plan)
     }
 
     fn plan_matches(

@@ -68,9 +68,13 @@ impl WorkQueues {
         groups_of(&queue).iter().any(|it| it.as_str() == group).then_some(queue)
     }
 
-    /// The queues that collect a topic.
+    /// The queues that collect a topic. As `#` leaves out `$aws/`, so does a filter for a mountpoint.
     pub(crate) fn of_topic(&self, topic: &str) -> Vec<Arc<Declared>> {
-        self.all.read().values().filter(|it| it.filter.matches(topic)).cloned().collect()
+        let collects = |it: &&Arc<Declared>| {
+            it.filter.matches(topic)
+                && (!topic.contains("/$aws/") || it.spec.topic_filter.contains("$aws/"))
+        };
+        self.all.read().values().filter(collects).cloned().collect()
     }
 
     /// Whether a drain waits for messages that are still here. A shutdown does not if nobody takes them.

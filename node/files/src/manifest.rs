@@ -24,6 +24,7 @@ pub const FILE_BYTES_MAX: u64 = 64 << 30;
 pub const FILES_MAX: usize = 500;
 
 const NAME_BYTES_MAX: usize = 200;
+const NAMES_MAX: usize = 64;
 const REGIONS_MAX: usize = 64;
 const ENTRY_BYTES: u64 = 36;
 /// The entries in a chunk of the index.
@@ -43,6 +44,9 @@ pub type Chunk = (Digest, u32);
 pub struct Manifest {
     /// Permissions refer to it.
     pub name: String,
+    /// And to each of these, such as the names that other tenants know it by.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_names: Vec<String>,
     /// Its size.
     pub bytes: u64,
     /// The node that keeps the original.
@@ -70,6 +74,9 @@ pub enum ManifestError {
     /// The regions.
     #[error("prefetch: expected up to {REGIONS_MAX} regions, or *")]
     Prefetch,
+    /// The number of names.
+    #[error("a file has at most {NAMES_MAX} names")]
+    Names,
 }
 
 /// What a chunk must be.
@@ -120,7 +127,20 @@ impl Manifest {
     /// That of an empty file, for an [`Indexer`] to complete.
     #[must_use]
     pub fn new(name: String, origin: NodeId, added_at: UnixMillis) -> Self {
-        Self { name, bytes: 0, origin, added_at, prefetch: Vec::new(), index: Vec::new() }
+        let (other_names, prefetch, index) = <_>::default();
+        Self { name, other_names, bytes: 0, origin, added_at, prefetch, index }
+    }
+
+    /// All its names.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.name).chain(&self.other_names)
+    }
+
+    /// The file was added again, so its name is one more after those that it had.
+    pub fn keep_names_of(&mut self, known: &Self) {
+        let new = std::mem::replace(&mut self.name, known.name.clone());
+        self.other_names.clone_from(&known.other_names);
+        self.other_names.extend(known.names().all(|it| *it != new).then_some(new));
     }
 
     /// # Errors
@@ -130,8 +150,10 @@ impl Manifest {
             (1..=NAME_BYTES_MAX).contains(&it.len())
                 && !it.contains(|it: char| it.is_control() || "+#".contains(it))
         };
-        if !is_name(&self.name) {
+        if !self.names().all(is_name) {
             Err(ManifestError::Name)
+        } else if self.names().count() > NAMES_MAX {
+            Err(ManifestError::Names)
         } else if self.bytes > FILE_BYTES_MAX
             || self.index.len() as u64 != self.content().div_ceil(ENTRIES)
         {

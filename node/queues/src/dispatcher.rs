@@ -51,6 +51,8 @@ pub struct Offer {
     pub lease: Lease,
     /// The message, with its expiry by this node's clock.
     pub message: MessageRecord,
+    /// From 1.
+    pub attempt: u32,
 }
 
 #[derive(Debug, Default)]
@@ -249,7 +251,9 @@ impl Dispatcher {
                 place += 1;
                 continue;
             };
-            let Some((_, Item { message, .. }, _)) = self.leased.remove(place) else { return };
+            let Some((_, Item { message, head, .. }, _)) = self.leased.remove(place) else {
+                return;
+            };
             self.failures.remove(&lease);
             self.turns += 1;
             worker.inflight += 1;
@@ -259,6 +263,7 @@ impl Dispatcher {
                 worker: id,
                 lease,
                 message,
+                attempt: u32::from(head.attempts) + 1,
             }));
         }
     }

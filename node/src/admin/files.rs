@@ -31,10 +31,15 @@ use crate::files::disk::UploadError;
 /// An upload that sends nothing for this long is abandoned.
 const UPLOAD_SILENCE: Duration = Duration::from_secs(60);
 
+/// Keeps two requests from each losing the name that the other gives a file.
+static CHANGING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 struct FileAnswer {
     sha256: String,
     name: String,
+    #[serde(default)]
+    other_names: Vec<String>,
     bytes: u64,
     /// The node that keeps the original.
     origin: String,
@@ -59,7 +64,7 @@ struct FileCopy {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct NewFile {
-    /// Permissions know the file as `$files/NAME`.
+    /// Permissions know the file as `$files/NAME`. A file that exists gets one more name.
     name: String,
     /// The regions whose units fetch it at once, separated by commas, or `*`.
     prefetch: Option<String>,
@@ -72,6 +77,7 @@ struct NewFile {
 #[serde(deny_unknown_fields)]
 struct FileChange {
     name: Option<String>,
+    other_names: Option<Vec<String>>,
     prefetch: Option<Vec<String>>,
 }
 
@@ -97,6 +103,7 @@ impl Admin {
             FileAnswer {
                 sha256: id.to_string(),
                 name: manifest.name.clone(),
+                other_names: manifest.other_names.clone(),
                 bytes: manifest.bytes,
                 origin: manifest.origin.to_string(),
                 added_at: rfc3339(manifest.added_at),
@@ -211,14 +218,18 @@ async fn add(
         files.make_room(part.len()).await;
         upload = blocking(move || upload.write(&part)).await??;
     }
-    let service = Arc::clone(files);
-    let known = move |id| Some(service.view(|it| it.manifest(id))?.name.clone());
-    let finish = move || upload.finish(&mut manifest, expected, known).map(|id| (id, manifest));
+    let finish = move || upload.finish(&mut manifest, expected).map(|id| (id, manifest));
     let (id, mut manifest) = blocking(finish).await??;
-    if let Some(known) = files.view(|it| it.manifest(id)).filter(|_| new.prefetch.is_none()) {
-        manifest.prefetch.clone_from(&known.prefetch);
+    let turn = CHANGING.lock().await;
+    if let Some(known) = files.view(|it| it.manifest(id)) {
+        manifest.keep_names_of(&known);
+        if new.prefetch.is_none() {
+            manifest.prefetch.clone_from(&known.prefetch);
+        }
+        manifest.check().map_err(ApiError::invalid)?;
     }
     let (subject, _) = admin.set(format!("{SETTING_PREFIX}{id}"), &manifest, None).await?;
+    drop(turn);
     let unanswered = Some(admin.await_known(format!("/api/v1/files/{id}")).await);
     Ok((subject, Json(FileAnswer { unanswered, ..admin.own_file(id)? })))
 }
@@ -231,9 +242,11 @@ async fn change(
     Path(hash): Path<String>,
     Body(change): Body<FileChange>,
 ) -> Changed {
+    let _turn = CHANGING.lock().await;
     let (id, known) = admin.manifest(&hash)?;
     let mut manifest = Manifest::clone(&known);
     manifest.name = change.name.unwrap_or(manifest.name);
+    manifest.other_names = change.other_names.unwrap_or(manifest.other_names);
     manifest.prefetch = change.prefetch.unwrap_or(manifest.prefetch);
     admin.check_manifest(&manifest, &known.prefetch)?;
     admin.set(format!("{SETTING_PREFIX}{id}"), &manifest, None).await
@@ -257,7 +270,6 @@ impl From<UploadError> for ApiError {
     fn from(error: UploadError) -> Self {
         let status = match error {
             UploadError::Invalid(_) => StatusCode::PAYLOAD_TOO_LARGE,
-            UploadError::Renamed(..) => StatusCode::CONFLICT,
             UploadError::Differs(_) => StatusCode::BAD_REQUEST,
             UploadError::NoRoom | UploadError::Disk(_) => StatusCode::INSUFFICIENT_STORAGE,
         };

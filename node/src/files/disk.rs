@@ -45,8 +45,6 @@ pub(crate) enum UploadError {
     Invalid(#[from] ManifestError),
     #[error("sha256: the file has the hash {0}")]
     Differs(Digest),
-    #[error("the file {0} exists under the name {1:?}")]
-    Renamed(Digest, String),
     #[error("the file would leave too little disk space above storage.reserve_bytes")]
     NoRoom,
     #[error("the file was not stored: {0}")]
@@ -194,20 +192,15 @@ impl Upload {
         Ok(self)
     }
 
-    /// Completes the manifest, and makes the file a durable original, unless it is `known` by another name.
+    /// Completes the manifest, and makes the file a durable original.
     pub(crate) fn finish(
         mut self,
         manifest: &mut Manifest,
         expected: Option<Digest>,
-        known: impl FnOnce(Digest) -> Option<String>,
     ) -> Result<Digest, UploadError> {
         let (id, index) = self.indexer.finish(manifest);
         if expected.is_some_and(|it| it != id) {
             return Err(UploadError::Differs(id));
-        }
-        // Another name would change who may read it.
-        if let Some(name) = known(id).filter(|it| *it != manifest.name) {
-            return Err(UploadError::Renamed(id, name));
         }
         self.file.write_all(&index)?;
         self.file.as_file().sync_all()?;

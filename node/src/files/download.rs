@@ -106,9 +106,7 @@ impl Connection {
         }
         let guest = self.guest(request).await.map_err(refused)?;
         let manifest = self.manifest(id).await.ok_or_else(|| self.unknown())?;
-        let name = guest.unmounted(&manifest.name).ok_or(refused(Refusal::Forbidden))?;
-        let topic = format!("{TOPIC_PREFIX}{name}");
-        self.guests.may_read(&guest, &topic).await.map_err(refused)?;
+        let topic = self.readable_topic(&guest, &manifest).await.map_err(refused)?;
 
         let (head, pieces) = plan(request, id, manifest.bytes);
         let review =
@@ -126,6 +124,24 @@ impl Connection {
         };
         head.body(body)
             .map_err(|_| (StatusCode::INTERNAL_SERVER_ERROR, "the response is invalid\n"))
+    }
+
+    /// The topic of the first of a file's names that a client may read.
+    async fn readable_topic(
+        &self,
+        guest: &Arc<Guest>,
+        manifest: &Manifest,
+    ) -> Result<String, Refusal> {
+        let mut refusal = Refusal::Forbidden;
+        for name in manifest.names().filter_map(|it| guest.unmounted(it)) {
+            let topic = format!("{TOPIC_PREFIX}{name}");
+            match self.guests.may_read(guest, &topic).await {
+                Ok(()) => return Ok(topic),
+                Err(Refusal::Forbidden) => {}
+                Err(other) => refusal = other,
+            }
+        }
+        Err(refusal)
     }
 
     async fn guest(&self, request: &Parts) -> Result<Arc<Guest>, Refusal> {

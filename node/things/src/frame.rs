@@ -1,10 +1,16 @@
 //! Frames between nodes, in postcard. They arrive in order, or the link ends.
+//!
+//! Those after [`Frame::Stored`] go only to a peer whose `Hello` is followed by [`REVISION`].
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use verge_model::NodeKey;
 
 use crate::table::{Cursor, Document, Key};
+
+/// Follows a `Hello`, where earlier releases ignore it.
+pub(crate) const REVISION: u8 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Frame {
@@ -19,6 +25,38 @@ pub(crate) enum Frame {
     Page(Page),
     /// The oldest `Page` is durable.
     Stored,
+    /// These things have changed since their watches ended.
+    Outdated(Vec<String>),
+    /// Each gets one `Reply` with its number.
+    Ask(u64, Question),
+    /// It follows the pages with all changes that its sender had.
+    Reply(Reply),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Question {
+    /// A replica wants the changes of things, each with the node that need not be asked for them.
+    Changes(Vec<(String, NodeKey)>),
+    /// A unit wants a replica to gather the changes of a thing, and then to pass on its claim.
+    Check(String, Option<Claim>),
+    /// A replica asks the thing's arbiter.
+    Claim(String, Claim),
+}
+
+/// The wish to be the only node that changes one state of a shadow.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    pub(crate) name: String,
+    /// See [`Shadow::position`](crate::shadow::Shadow::position).
+    pub(crate) position: u64,
+    pub(crate) by: NodeKey,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Reply {
+    pub(crate) id: u64,
+    /// Another node has the claim.
+    pub(crate) is_denied: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +67,7 @@ pub(crate) struct Hello {
     pub(crate) misses_regional: bool,
     pub(crate) is_replica: bool,
     pub(crate) is_filled: bool,
-    /// The jobs that have failed too often.
+    /// The [stops](crate::jobs::stop) of jobs.
     pub(crate) stopped: BTreeSet<String>,
 }
 
@@ -55,6 +93,8 @@ pub(crate) enum Coverage {
 
 impl Frame {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("a vector can grow")
+        let mut bytes = postcard::to_stdvec(self).expect("a vector can grow");
+        bytes.extend(matches!(self, Self::Hello(_)).then_some(REVISION));
+        bytes
     }
 }

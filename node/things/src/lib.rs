@@ -19,10 +19,12 @@
 //! | `table` | stored rows and counts |
 //! | `frame` | frames between nodes |
 //! | `peer` | what is sent to one peer, and its pace |
+//! | `exchange` | the questions to and from one peer |
 //! | `node` | all things of a node: inputs, steps and outputs |
 //! | `outdated` | deltas and notifications that were overtaken |
 //! | `view` | lists and counts for the operator |
 
+mod exchange;
 mod frame;
 mod jobs;
 mod node;

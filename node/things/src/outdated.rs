@@ -8,7 +8,7 @@ use verge_storage::{Family, Store};
 
 use crate::table::{Document, Key, Row, decode};
 use crate::view::{JobState, effective};
-use crate::{Job, Operation, Request, Reserved};
+use crate::{Job, Operation, Request, Reserved, Status};
 
 /// A message or change that takes this long has been held up.
 pub(crate) const LATE: Duration = Duration::from_secs(2);
@@ -72,7 +72,7 @@ impl Order {
             };
             let is_over = |JobState { job, is_stopped, .. }: &JobState| {
                 let status = own(job).unwrap_or_default().status;
-                !effective(status, (job, *is_stopped || job.spec.is_canceled)).is_pending()
+                !effective(status, job).is_pending() || *is_stopped && status == Status::Queued
             };
             let is_unlike = |it: &JobState| {
                 body["execution"]["jobDocument"]

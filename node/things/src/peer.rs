@@ -8,6 +8,7 @@ use verge_model::Millis;
 use verge_storage::key::KeyRange;
 use verge_storage::{Family, StoreError};
 
+use crate::exchange::Exchange;
 use crate::frame::{Coverage, Frame, Hello, Page};
 use crate::table::{CHANGES, Cursor, Key, Table, decode, encode, number_in, numbered};
 
@@ -58,6 +59,13 @@ pub(crate) struct Peer {
     sent: VecDeque<(usize, u64)>,
     /// How far it has stored the feed.
     pub(crate) stored: u64,
+    /// It gets the feed, and some of that is not sent.
+    pub(crate) is_feed_behind: bool,
+    pub(crate) exchange: Exchange,
+    /// The things whose watches have ended, until the uptime at which its copies of them expire.
+    lent: BTreeMap<String, u64>,
+    /// Those of them that have changed.
+    outdated: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -109,17 +117,39 @@ impl Peer {
         (self.feed, self.stored) = (Some((seq, false)), seq);
     }
 
-    pub(crate) fn handle_watch(&mut self, thing: String, begins: bool) {
-        if !begins {
-            self.watched.remove(&thing);
-            self.withheld.remove(&thing);
-        } else if self.watched.len().max(self.unanswered.len() + self.unchecked.len()) < WATCHED_MAX
-            && crate::is_thing(&thing)
-        {
-            self.watched.insert(thing.clone());
-            self.withheld.remove(&thing);
+    /// Returns whether it is taken. It has no answer until [`Self::answer_watch`].
+    pub(crate) fn begin_watch(&mut self, thing: &str) -> bool {
+        let count = self.watched.len().max(self.unanswered.len() + self.unchecked.len());
+        let is_taken = count < WATCHED_MAX && crate::is_thing(thing);
+        if is_taken {
+            self.watched.insert(thing.into());
+            self.withheld.remove(thing);
+            self.lent.remove(thing);
+        }
+        is_taken
+    }
+
+    pub(crate) fn answer_watch(&mut self, thing: String) {
+        if self.watched.contains(&thing) {
             self.unchecked.push(Wanted::Thing(thing));
         }
+    }
+
+    /// Until the uptime `lent_until`, it is told of the thing's first change.
+    pub(crate) fn end_watch(&mut self, thing: String, lent_until: Option<u64>) {
+        let is_lent = self.watches(&thing) && self.exchange.is_understood && !self.is_replica;
+        self.watched.remove(&thing);
+        self.withheld.remove(&thing);
+        let until = lent_until.filter(|_| is_lent && self.lent.len() < WATCHED_MAX);
+        self.lent.extend(until.map(|it| (thing, it)));
+    }
+
+    pub(crate) fn forget_lent(&mut self, uptime: u64) {
+        self.lent.retain(|_, until| *until > uptime);
+    }
+
+    pub(crate) fn into_watched(self) -> BTreeSet<String> {
+        self.watched
     }
 
     /// Sets aside what it may not read. Call it before [`Self::next_page`].
@@ -153,11 +183,28 @@ impl Peer {
     }
 
     pub(crate) fn note_change(&mut self, key: &Key, from: Option<u64>) {
-        if from != self.run() && self.watches(key.thing()) {
+        if from == self.run() {
+            return;
+        }
+        if self.watches(key.thing()) {
             self.unchecked.push(Wanted::Change(key.clone()));
+        } else if let Some((thing, _)) = self.lent.remove_entry(key.thing()) {
+            self.outdated.push(thing);
         }
     }
 
+    /// The next frame that follows the pages.
+    pub(crate) fn next_notice(&mut self) -> Option<Vec<u8>> {
+        if !self.outdated.is_empty() {
+            let things = self.outdated.split_off(self.outdated.len().saturating_sub(ENTRIES_MAX));
+            return Some(Frame::Outdated(things).encode());
+        }
+        let feed_sent = self.feed.filter(|_| self.is_feed_behind).map_or(u64::MAX, |(seq, _)| seq);
+        let reply = (self.changed.len() == 0).then(|| self.exchange.take_owed(feed_sent))??;
+        Some(Frame::Reply(reply).encode())
+    }
+
+    /// The end of a watch follows the feed: a replica asks only watchers for their last changes.
     pub(crate) fn next_watch(&mut self) -> Option<Vec<u8>> {
         if self.asks.is_empty()
             || self.asked.len() == WINDOW
@@ -165,9 +212,9 @@ impl Peer {
         {
             return None;
         }
-        let frame =
-            Frame::Watch(std::iter::from_fn(|| self.asks.pop_first()).take(ENTRIES_MAX).collect())
-                .encode();
+        let due = self.asks.extract_if(.., |_, begins| *begins || !self.is_feed_behind);
+        let due = Some(Vec::from_iter(due.take(ENTRIES_MAX))).filter(|it| !it.is_empty())?;
+        let frame = Frame::Watch(due).encode();
         self.asked.push_back(frame.len());
         Some(frame)
     }
@@ -195,6 +242,8 @@ impl Peer {
         {
             tracing::error!(%error, "changes of shadows and jobs could not be read");
         }
+        self.is_feed_behind =
+            gets_feed && self.feed.is_some_and(|(seq, _)| seq < table.head.end().seq);
         let Builder { page, bytes, .. } = page;
         (bytes > 0 || page.feed.is_some()).then(|| {
             self.sent.push_back((bytes, page.feed.map_or(0, |it| it.0.seq)));

@@ -10,6 +10,7 @@ use verge_model::{Millis, UnixMillis};
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, Op, StoreError};
 
+use crate::frame::Claim;
 use crate::table::REQUESTS;
 use crate::topic::{Operation, Reserved};
 
@@ -36,6 +37,27 @@ pub struct Request {
     pub(crate) queued_at: Millis,
     /// The key under which it is stored until it is done.
     pub(crate) row: Option<Bytes>,
+    pub(crate) checks: Checks,
+}
+
+/// What other nodes have said about a request.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Checks {
+    /// It is carried out without them.
+    pub(crate) are_waived: bool,
+    pub(crate) is_waiting: bool,
+    /// The outcome of the last one, and the position that this claimed.
+    pub(crate) verdict: Option<Verdict>,
+    pub(crate) claimed: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The thing's documents here are current, and no other node has the claim.
+    Confirmed,
+    Denied,
+    /// No replica has answered in time.
+    Unanswered,
 }
 
 /// The answer to a request.
@@ -82,11 +104,18 @@ pub(crate) enum Rejection {
     Terminal,
     #[error("The job fails too often at this node, and waits for a regional node")]
     Held,
+    #[error("The job has stopped, or is for a role that the thing no longer has")]
+    Paused,
+    #[error("The job execution is in progress: use force")]
+    Running,
+    /// No answer yet: the request waits for other nodes, which may have to grant a claim.
+    #[error("Internal service failure: no regional node has confirmed this")]
+    Unchecked(Option<Claim>),
     #[error("The payload exceeds the maximum size allowed")]
     TooLarge,
     #[error("Unsupported documented encoding; supported encoding is UTF-8")]
     Encoding,
-    #[error("Internal service failure: no node with a copy of this thing has answered")]
+    #[error("Internal service failure: no node with a current copy of this thing has answered")]
     Unreachable,
     #[error("Internal service failure: this node has not caught up with the jobs")]
     Behind,
@@ -117,6 +146,7 @@ impl Request {
             received_at,
             queued_at: Millis(0),
             row: None,
+            checks: Checks::default(),
         }
     }
 
@@ -157,7 +187,12 @@ impl Request {
     pub(crate) fn restore(key: Bytes, value: &[u8]) -> Option<Self> {
         let (topic, payload, at): (Option<String>, Vec<u8>, u64) =
             crate::table::decode(&key, value).ok()?;
-        Some(Self { row: Some(key), ..Self::of_message(&topic?, payload.into(), UnixMillis(at))? })
+        let request = Self::of_message(&topic?, payload.into(), UnixMillis(at))?;
+        Some(Self {
+            row: Some(key),
+            checks: Checks { are_waived: true, ..request.checks },
+            ..request
+        })
     }
 
     /// The fields of its payload, without those that are `null` but for `state`.
@@ -214,14 +249,16 @@ impl Rejection {
             Self::Topic => (400, "InvalidTopic"),
             Self::NoShadow(_) | Self::NoExecution => (404, "ResourceNotFound"),
             Self::Version(_) => (409, "VersionMismatch"),
-            Self::Transition(_) => (409, "InvalidStateTransition"),
+            Self::Transition(_) | Self::Running => (409, "InvalidStateTransition"),
             Self::Terminal => (410, "TerminalStateReached"),
-            Self::Held => (429, "RequestThrottled"),
+            Self::Held | Self::Paused => (429, "RequestThrottled"),
             Self::TooLarge => (413, "InvalidRequest"),
             Self::Encoding => (415, "InvalidJson"),
-            Self::Unreachable | Self::Behind | Self::Deletions | Self::Disk => {
-                (500, "InternalError")
-            }
+            Self::Unreachable
+            | Self::Unchecked(_)
+            | Self::Behind
+            | Self::Deletions
+            | Self::Disk => (500, "InternalError"),
         };
         let code = if is_of_jobs { json!(code) } else { json!(status) };
         let mut body = json!({"code": code, "message": self.to_string()});

@@ -5,7 +5,9 @@
 //! "thing/rx" JOB 0 THING       →  Row      an execution
 //! "thing/c" seq u64            →  Key      the change feed, with one entry for each document
 //! "thing/d" due u64, row key   →  Key      when an execution times out
-//! "thing/k" THING              →  ()       a unit has fetched all documents of the thing
+//! "thing/b" JOB                →  Baseline the counts of a job when it was resumed
+//! "thing/k" THING              →  u64      a unit has fetched all documents of the thing, and when
+//!                                          they were last in use; earlier releases have no time
 //! "thing/p" node u64           →  Cursor   how far that node's feed is merged
 //! "thing/q" seq u64            →           an acknowledged request that is not done
 //! "thing/h"                    →  Head
@@ -32,6 +34,7 @@ use crate::shadow::Shadow;
 pub(crate) const DOCUMENTS: &[u8] = meta::THING_DOCUMENTS.prefix;
 pub(crate) const SHADOWS: &[u8] = b"thing/rs";
 const EXECUTIONS: &[u8] = b"thing/rx";
+pub(crate) const BASELINES: &[u8] = b"thing/b";
 pub(crate) const CHANGES: &[u8] = b"thing/c";
 pub(crate) const DEADLINES: &[u8] = b"thing/d";
 pub(crate) const COPIES: &[u8] = b"thing/k";
@@ -85,7 +88,7 @@ pub(crate) struct Head {
     pub(crate) shadows: u64,
     /// By the key of each job that has executions here.
     pub(crate) tallies: BTreeMap<String, Tally>,
-    /// The jobs that have failed too often.
+    /// The [stops](crate::jobs::stop) of jobs.
     pub(crate) stopped: BTreeSet<String>,
 }
 
@@ -172,8 +175,8 @@ impl Head {
         self.runs.iter().find(|it| it.run == cursor.run).map_or(0, |it| it.seq.min(cursor.seq))
     }
 
-    pub(crate) fn has_ended(&self, job: &Job) -> bool {
-        job.spec.is_canceled || self.stopped.contains(&job.key)
+    pub(crate) fn is_stopped(&self, job: &Job) -> bool {
+        self.stopped.contains(&job.stop.firm) || self.stopped.contains(&job.stop.provisional)
     }
 
     fn next_seq(&mut self, run: u64) -> u64 {
@@ -284,6 +287,14 @@ impl Table {
         row.entries(key).for_each(|it| self.set(it, key));
         self.set(key.bytes(), &row);
         self.changed.insert(key.clone(), from);
+    }
+
+    /// Lets the timers of a row run at least until an uptime.
+    pub(crate) fn postpone(&mut self, key: &Key, mut row: Row, until: u64) {
+        row.entries(key).for_each(|it| self.unset(it));
+        row.due = row.due.map(|due| due.map(|it| it.max(until)));
+        row.entries(key).for_each(|it| self.set(it, key));
+        self.set(key.bytes(), &row);
     }
 
     pub(crate) fn remove(&mut self, key: &Key, row: Option<&Row>) {

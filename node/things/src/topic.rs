@@ -7,7 +7,7 @@ const EVENTS: &str = "$aws/events/jobExecution/";
 const THING_BYTES_MAX: usize = 128;
 const MOUNTPOINT_BYTES_MAX: usize = 256;
 /// Of a shadow or job.
-const NAME_BYTES_MAX: usize = 64;
+pub(crate) const NAME_BYTES_MAX: usize = 64;
 /// Stands for the first pending job.
 pub(crate) const NEXT: &str = "$next";
 
@@ -48,6 +48,15 @@ pub enum Operation {
     Summary,
     /// A topic under `jobs/` that means nothing.
     Unknown,
+    /// Cancel the execution of a job, for the operator.
+    Cancel {
+        /// The job's id.
+        job: String,
+        /// Also if it is in progress.
+        is_forced: bool,
+    },
+    /// Queue the execution of a job again, for the operator.
+    Retry(String),
 }
 
 impl<'a> Reserved<'a> {
@@ -105,6 +114,12 @@ impl Operation {
     #[must_use]
     pub fn writes(&self) -> bool {
         matches!(self, Self::Update(_) | Self::Delete(_) | Self::StartNext | Self::Report(_))
+            || matches!(self, Self::Cancel { .. } | Self::Retry(_))
+    }
+
+    /// Whether its answer tells a thing of its next job.
+    pub(crate) fn asks_for_next(&self) -> bool {
+        matches!(self, Self::Pending | Self::StartNext) || *self == Self::Describe(NEXT.into())
     }
 }
 

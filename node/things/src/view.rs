@@ -16,6 +16,9 @@ use crate::{Answer, Job, Request, Status};
 /// A list reads about this many rows, and then returns what it has found.
 const SCANNED_MAX: usize = 100_000;
 
+/// It also ends at so many bytes of executions, so that another node can pass it on.
+const LISTED_BYTES_MAX: usize = 400 * 1024;
+
 /// The state of a node.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -58,7 +61,7 @@ pub struct Counts {
 pub struct JobState {
     /// The job.
     pub job: Arc<Job>,
-    /// It has failed too often.
+    /// It has failed too often, and waits to be resumed.
     pub is_stopped: bool,
     tally: Tally,
 }
@@ -99,6 +102,9 @@ pub struct ExecutionRow {
     pub thing: String,
     /// Its status.
     pub status: Status,
+    /// From 1; each retry raises it.
+    #[serde(default)]
+    pub attempt: u32,
     /// What the thing has reported with that.
     pub details: BTreeMap<String, String>,
     /// In seconds since 1970.
@@ -121,10 +127,8 @@ impl JobState {
     pub(crate) fn of(job: &Arc<Job>, head: &Head) -> Self {
         let (stored, mut tally) =
             (head.tallies.get(&job.key).copied().unwrap_or_default(), Tally::default());
-        Status::ALL
-            .into_iter()
-            .for_each(|it| tally[effective(it, (job, head.has_ended(job)))] += stored[it]);
-        Self { job: Arc::clone(job), is_stopped: head.stopped.contains(&job.key), tally }
+        Status::ALL.into_iter().for_each(|it| tally[effective(it, job)] += stored[it]);
+        Self { job: Arc::clone(job), is_stopped: head.is_stopped(job), tally }
     }
 
     /// How many executions have a status.
@@ -164,11 +168,10 @@ impl JobState {
         status: Option<Status>,
         (after, limit): (&str, usize),
     ) -> Listed<ExecutionRow> {
-        let (job, has_ended) = (&*self.job, self.is_stopped || self.job.spec.is_canceled);
+        let job = &*self.job;
         let after = Key::Execution { job: job.key.clone(), thing: after.into() };
         list(store, Key::executions_of(&job.key).after(&after.bytes()), limit, |key, document| {
-            let row =
-                ExecutionRow::of((job, has_ended), key.thing().into(), document.into_execution()?);
+            let row = ExecutionRow::of(job, key.thing().into(), document.into_execution()?);
             status.is_none_or(|it| it == row.status).then_some(row)
         })
     }
@@ -189,10 +192,12 @@ impl ShadowRow {
 }
 
 impl ExecutionRow {
-    pub(crate) fn of(job: (&Job, bool), thing: String, execution: Execution) -> Self {
+    pub(crate) fn of(job: &Job, thing: String, execution: Execution) -> Self {
+        let attempt = execution.attempt();
         let Execution { status, details, started_at, updated_at, .. } = execution;
         Self {
-            job: job.0.id().into(),
+            job: job.id().into(),
+            attempt,
             thing,
             status: effective(status, job),
             details,
@@ -220,9 +225,9 @@ pub fn shadows(
 }
 
 /// The execution of an absent thing is cancelled only when that returns.
-pub(crate) fn effective(status: Status, (job, has_ended): (&Job, bool)) -> Status {
-    let is_over =
-        status == Status::Queued && has_ended || status.is_pending() && job.spec.is_forced;
+pub(crate) fn effective(status: Status, job: &Job) -> Status {
+    let is_over = status == Status::Queued && job.spec.is_canceled
+        || status.is_pending() && job.spec.is_forced;
     if is_over { Status::Canceled } else { status }
 }
 
@@ -233,11 +238,12 @@ fn list<T>(
     row: impl Fn(Key, Document) -> Option<T>,
 ) -> Listed<T> {
     let (mut rows, mut rest, mut last, mut scanned) = (Vec::new(), Some(range), None, 0);
+    let mut listed_bytes = 0;
     while let Some(range) = rest.filter(|it| !it.is_empty()) {
         let page = store.scan(Family::Meta, &range, 1_024)?;
         page.damaged.map_or(Ok(()), Err)?;
         for (bytes, value) in page.rows {
-            if rows.len() == limit || scanned == SCANNED_MAX {
+            if rows.len() == limit || scanned == SCANNED_MAX || listed_bytes >= LISTED_BYTES_MAX {
                 return Ok((rows, last));
             }
             let Some(key) = Key::parse(&bytes) else { continue };
@@ -245,7 +251,10 @@ fn list<T>(
                 Key::Shadow { thing, name } => format!("{thing}#{name}"),
                 Key::Execution { thing, .. } => thing.clone(),
             });
-            rows.extend(row(key, decode::<Row>(&bytes, &value)?.document));
+            let is_execution = matches!(key, Key::Execution { .. });
+            let found = row(key, decode::<Row>(&bytes, &value)?.document);
+            listed_bytes += if found.is_some() && is_execution { value.len() } else { 0 };
+            rows.extend(found);
             scanned += 1;
         }
         rest = page.rest;

@@ -262,6 +262,29 @@ fn security_a_download_bypasses_no_listener_s_rule_and_no_proxy() {
     assert!(String::from_utf8_lossy(&checked.stderr).contains("bypass the proxy"));
 }
 
+#[test]
+fn security_two_tenants_have_one_file_each_by_its_own_name() {
+    let (site, mqtt) = (Site::new(), crate::ports::free());
+    let toml = format!(
+        "things.enabled = true\nfiles.listen = '127.0.0.1:0'\nauth.chain = [{{type = 'builtin'}}]\n\
+         listeners = [{{url = 'tcp://{mqtt}', mountpoint = '${{username}}/'}}]"
+    );
+    let node = site.configured("one", mqtt, &toml).started();
+    let tenants = ["north", "south", "west"];
+    for user in tenants {
+        node.post("/api/v1/users", &json!({"user_id": user, "password": "right"}));
+    }
+    let [hash, again] = ["north/modem.bin", "south/modem.bin"].map(|it| add(&site, &node, it).0);
+    assert_eq!(hash, again);
+    let get = |user| curl(&["-u", &format!("{user}:right"), &url(&node, &hash)]).0;
+    assert_eq!(tenants.map(get), [200, 200, 403]);
+    let job = |id: &str| json!({"id": id, "things": [format!("{id}/car")], "file": hash});
+    assert_eq!(tenants.map(|it| node.send("POST", "/api/v1/jobs", &job(it))), [200, 200, 400]);
+    assert_eq!(node.get("/api/v1/jobs/south/document")["file"]["name"], "south/modem.bin");
+    node.ctl(["files", "set", &hash, "--other-name", ""]);
+    until("its name is gone", || tenants.map(get) == [200, 403, 403]);
+}
+
 /// The regional node has no listener for files. `of_b` is a setting of the second unit.
 fn mesh(site: &Site, of_b: &str) -> [Node; 3] {
     let head = site.mesh_node("head", "regional", &[]).with([ISSUERS]).started();

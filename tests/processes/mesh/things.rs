@@ -12,7 +12,7 @@ use crate::python::python_with;
 use crate::site::Site;
 use crate::time::until;
 
-const ON: &str = "things.enabled=true";
+pub(super) const ON: &str = "things.enabled=true";
 const USERS: &str = "auth.chain=[{type='builtin'}]";
 const SHADOW: &str = "/things/car/shadow";
 
@@ -98,7 +98,7 @@ fn acknowledged_updates_survive_a_kill_feed_a_rule_once_and_are_in_a_backup() {
 }
 
 #[test]
-fn a_job_with_a_file_goes_to_its_share_and_stops_at_its_failure_rate() {
+fn a_job_with_a_file_goes_to_its_share_stops_at_its_failure_rate_and_is_resumed() {
     let site = Site::new();
     let [head, a, b] = mesh(&site, ON);
     let list = site.path("list").display().to_string();
@@ -132,13 +132,23 @@ fn a_job_with_a_file_goes_to_its_share_and_stops_at_its_failure_rate() {
         );
         ask(car, "jobs/j/update", &json!({"status": status}));
     }
-    counts("canceled", 2);
-    until("the units know", || {
-        cars.iter_mut().all(|it| ask(it, "jobs/get", &json!({}))["queuedJobs"] == json!([]))
-    });
+    let queued = |car: &mut Client| ask(car, "jobs/get", &json!({}))["queuedJobs"] != json!([]);
+    until("the units know", || !cars.iter_mut().any(queued));
+    counts("queued", 2);
     assert!(head.answer("/readyz").1.contains("failure rate"));
     let first = b.get("/api/v1/jobs/j/executions?limit=3");
     assert_eq!([&first["next"], &b.list("jobs/j/executions?after=v2")[0]["thing"]], ["v2", "v3"]);
+
+    head.ctl(["jobs", "cancel", "j", "--thing", "v3"]);
+    assert!(head.ctl(["jobs", "retry", "j"]).contains('1'));
+    assert!(head.ctl_refuses(["jobs", "retry", "j", "--thing", "v1"]).contains("SUCCEEDED"));
+    head.ctl(["jobs", "resume", "j"]);
+    until("it goes on", || cars.each_mut().map(queued) == [true, false, true, false]);
+    for at in [0, 2] {
+        ask(&mut cars[at], "jobs/j/update", &json!({"status": "SUCCEEDED"}));
+    }
+    until("it is complete", || a.get("/api/v1/jobs/j")["status"] == "COMPLETED");
+    assert_eq!(b.list("jobs/j/executions")[0]["attempt"], 2);
 }
 
 #[test]
@@ -322,7 +332,7 @@ fn security_a_vehicle_reaches_only_its_own_thing_whatever_its_client_id() {
     );
 }
 
-fn mesh(site: &Site, more: &str) -> [Node; 3] {
+pub(super) fn mesh(site: &Site, more: &str) -> [Node; 3] {
     let settings = [ON, "settings.issuers=head", "node.shards=2", more];
     let head = site.mesh_node("head", "regional", &[]).with(settings).started();
     let [a, b] = ["a", "b"].map(|it| site.mesh_node(it, "rsu", &[&head]).with(settings).started());
@@ -330,14 +340,14 @@ fn mesh(site: &Site, more: &str) -> [Node; 3] {
     [head, a, b]
 }
 
-fn vehicle(node: &Node, name: &str) -> Client {
+pub(super) fn vehicle(node: &Node, name: &str) -> Client {
     let mut client = Client::v4(name).with_clean_start();
     client.connect_patiently(node.mqtt);
     client.subscribe(&format!("$aws/things/{name}/shadow/+/accepted"), QoS::AtLeastOnce);
     client
 }
 
-fn ask(client: &mut Client, topic: &str, request: &Value) -> Value {
+pub(super) fn ask(client: &mut Client, topic: &str, request: &Value) -> Value {
     let topic = format!("$aws/things/{}/{topic}", client.id());
     client.publish(&topic, &request.to_string(), QoS::AtLeastOnce);
     let answer = client.next();

@@ -189,29 +189,68 @@ fn security_a_worker_needs_permission_for_the_declared_filter() {
 }
 
 #[test]
-fn security_a_vehicle_on_its_whole_mountpoint_costs_other_things_messages_nothing() {
+fn a_tenant_s_queue_collects_shadow_traffic_only_if_its_filter_names_that() {
     let site = Site::new();
-    let (mqtt, on) =
-        (crate::ports::free(), "things = {enabled = true, backends = ['acme/office']}");
-    let toml = format!("{on}\nlisteners = [{{url = 'tcp://{mqtt}', mountpoint = 'acme/'}}]");
+    let mqtt = crate::ports::free();
+    let toml = format!(
+        "things.enabled = true\nlisteners = [{{url = 'tcp://{mqtt}', mountpoint = 'acme/'}}]"
+    );
     let node = site.configured("one", mqtt, &toml).started();
-    node.ctl(["queues", "add", "work", "acme/#", "--attempts-max", "1", "--retry-delay", "10ms"]);
-    let _van = worker(&node, "van", "$queue/work");
+    node.ctl(["queues", "add", "all", "acme/#"]);
+    node.ctl(["queues", "add", "work", "acme/$aws/#"]);
     for _ in 0..10 {
         node.post("/things/acme%2Fcar/shadow", &json!({"state": {"reported": {"a": 1}}}));
     }
+    publish(&node, 0..3);
+    shows(&node, "waiting", 20);
+    assert_eq!(node.get("/api/v1/queues/all")["waiting"], 3);
+}
+
+#[test]
+fn security_a_worker_that_may_not_read_a_topic_costs_its_messages_nothing() {
+    let site = Site::new();
+    let acl = site.path("acl.toml");
+    let rule =
+        "[[rules]]\npermission = 'deny'\naction = 'subscribe'\nclientid = 'van'\ntopic = 'jobs/1'";
+    std::fs::write(&acl, rule).unwrap();
+    let acl = format!("authz.acl_file={}", acl.display());
+    let node = site.node("one").with(["authz.no_match=allow", &acl]).started();
+    declare(&node, json!({"attempts_max": 1, "retry_delay": "10ms"}));
+    let _van = worker(&node, "van", "$queue/work");
+    publish(&node, 0..20);
     shows(&node, "denied", 20);
     assert!(node.answer("/readyz").1.contains("its workers may not read: 20"));
-    let mut office = Client::v5("office").with_user("office", "");
-    office.connect(mqtt);
-    office.subscribe("$queue/work", QoS::AtLeastOnce);
-    (0..20).for_each(|_| assert!(office.next().topic.starts_with("$aws/things/car/")));
+    let mut office = [worker(&node, "office", "$queue/work")];
+    assert_eq!(sorted(&work(&mut office, 20)), Vec::from_iter(0..20));
     until("all are done", || {
-        office.work(millis(10));
+        office[0].work(millis(10));
         let queue = node.get("/api/v1/queues/work");
         ["delivered", "denied", "failed", "dead_letters"].map(|it| &queue[it]) == [20, 0, 0, 0]
     });
     node.balances();
+}
+
+#[test]
+fn a_worker_sees_its_attempt_and_extends_its_time() {
+    let site = Site::new();
+    let node = site.node("one").started();
+    declare(&node, json!({"ack_timeout": "3s", "retry_delay": "1s"}));
+    let mut slow = worker(&node, "slow", "$queue/work");
+    slow.answer = ReasonCode::UnspecifiedError;
+    publish(&node, 0..1);
+    slow.next();
+    slow.withheld = Some(Vec::new());
+    slow.next();
+    for _ in 0..10 {
+        slow.publish("$queue/work/extend", "", QoS::AtLeastOnce);
+        slow.settle();
+        crate::time::pause(millis(500));
+    }
+    let unacknowledged = slow.withheld.take().unwrap();
+    slow.answer = ReasonCode::Success;
+    slow.acknowledge(AckKind::Puback, unacknowledged[0]);
+    shows(&node, "delivered", 1);
+    assert_eq!(slow.attempts, [1, 2]);
 }
 
 #[test]

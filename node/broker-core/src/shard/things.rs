@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use verge_model::Now;
+use verge_model::internal::RULE_PRINCIPAL;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Stored, StreamTag};
 use verge_mqtt_proto::{Connect, QoS, TopicName};
@@ -18,6 +19,7 @@ use verge_things::{Answer, Commit, Operation, Order, Request};
 
 use crate::admission::{Draft, Origin, admit};
 use crate::mail::{ShardAction, ToShard};
+use crate::planner::Plan;
 use crate::rules::Custody;
 use crate::rules::run::{Outcome, Run};
 use crate::shard::Shard;
@@ -25,6 +27,7 @@ use crate::shard::access::authorize::{Authorizer, Check};
 use crate::shard::api::{ConnId, Delivery, Output, SessionNo, ShardIndex};
 use crate::shard::connection::Conn;
 use crate::shard::publish::Source;
+use crate::shard::session::Session;
 use crate::shard::turn::Effect;
 use crate::shared::NodeShared;
 use crate::things::{
@@ -33,6 +36,9 @@ use crate::things::{
 
 /// The `clientid` of the node's messages in rules.
 const SENDER: &str = "$things";
+
+/// An older answer about jobs may be outdated, and its thing is told anew when it connects.
+const ANSWER_EXPIRY_SECS: u32 = 60;
 
 #[derive(Debug, Default)]
 pub(super) struct ThingClients {
@@ -76,13 +82,18 @@ pub(super) fn review(shard: &mut Shard, id: ConnId) {
 /// If the message that was just planned is a request, its client waits for the answer.
 #[cold]
 pub(super) fn claim(shard: &mut Shard, conn: ConnId, message: &Message) {
-    let Some((_, _, requester)) =
+    let session = shard.session_of(conn);
+    let durable = session.and_then(|no| shard.sessions.get(&no)).filter(|it| it.is_durable());
+    let Some((_, request, requester)) =
         shard.planner.collector.requests.last_mut().filter(|it| it.0 == message.id)
     else {
         return;
     };
     let bytes = REQUEST_BYTES + message.payload.len();
-    *requester = Some(Requester { shard: shard.config.index, conn, bytes });
+    let is_own =
+        shard.things.present.get(&conn).is_some_and(|(_, own, _)| own.contains(&request.thing));
+    let is_followed = durable.filter(|_| is_own).is_some_and(|it| keeps_answers(it, message));
+    *requester = Some(Requester { shard: shard.config.index, conn, bytes, session, is_followed });
     let owed = shard.things.owed.entry(conn).or_default();
     *owed += bytes;
     let is_full =
@@ -91,6 +102,16 @@ pub(super) fn claim(shard: &mut Shard, conn: ConnId, message: &Message) {
     {
         conn.guard.get_or_insert_default().is_paused = true;
     }
+}
+
+/// Whether a session subscribes to both answers to a request, at a QoS that is kept.
+fn keeps_answers(session: &Session, request: &Message) -> bool {
+    ["accepted", "rejected"].into_iter().all(|outcome| {
+        let topic = format!("{}/{outcome}", request.topic.as_str());
+        session.subscriptions.iter().any(|(filter, options)| {
+            options.qos != QoS::AtMostOnce && filter.share().is_none() && filter.matches(&topic)
+        })
+    })
 }
 
 /// A bridge has its answer to a request only when the thing has room, which bounds what it sends.
@@ -135,11 +156,17 @@ pub(super) fn commit(shard: &mut Shard, commit: Commit, now: Now) {
         // Acknowledged requests are stored, and are done after the next start.
         return;
     }
-    let Commit { batch, publications, answers, is_writable, .. } = commit;
+    let Commit { batch, publications, mut answers, is_writable, .. } = commit;
     let (active, has_rows) = (shard.shared.sql.active(), !batch.is_empty());
     shard.turn.batch.extend(batch);
     let qos = if is_writable { QoS::AtLeastOnce } else { QoS::AtMostOnce };
     let mut all = Outcome { stored: has_rows, ..<_>::default() };
+    for (ticket, answer) in answers.iter_mut().filter(|_| is_writable) {
+        if let Some(plan) = plan_answer(shard, *ticket, answer, now) {
+            (answer.topic, all.stored) = (None, all.stored || plan.stored);
+            all.plans.push(plan);
+        }
+    }
     for verge_things::Publication { topic, payload, .. } in publications {
         let Ok(topic) = TopicName::parse(&topic) else { continue };
         let user_properties = <_>::default();
@@ -170,6 +197,30 @@ pub(super) fn commit(shard: &mut Shard, commit: Commit, now: Now) {
     shard.hand_out_republished(all.plans, Source::Node, now);
 }
 
+/// Queues an answer about jobs in the requester's session, if that subscribes to it at QoS 1.
+///
+/// A session that has moved on is reached only by its subscription, like any other.
+fn plan_answer(shard: &mut Shard, ticket: u64, answer: &Answer, now: Now) -> Option<Plan> {
+    let topic = TopicName::parse(answer.topic.as_ref()?).ok()?;
+    let Requester { session, is_followed, .. } = shard.shared.things.requester(ticket)?;
+    let draft = Draft {
+        publisher: [SENDER, RULE_PRINCIPAL].join("\0").into(),
+        qos: QoS::AtLeastOnce,
+        expiry_secs: Some(ANSWER_EXPIRY_SECS),
+        ..Draft::of_node(topic, answer.payload.clone())
+    };
+    let admitted = admit(&mut draft.publication(Origin::JobAnswer), &mut &*shard.shared).ok()?;
+    let (message, batch) =
+        (Arc::new(draft.into_message(&shard.shared, now)), &mut shard.turn.batch);
+    match shard.planner.plan_for_session(session?, &message, now, batch) {
+        None if is_followed => {
+            let planned = shard.planner.plan_republished(admitted, message, None, now, batch);
+            planned.ok().map(|(_, plan)| plan)
+        }
+        plan => plan,
+    }
+}
+
 #[cold]
 pub(super) fn committed(shard: &mut Shard, answers: Vec<(u64, Answer)>, now: Now) {
     shard.shared.things.push(Input::Committed(true));
@@ -188,7 +239,7 @@ pub(super) fn committed(shard: &mut Shard, answers: Vec<(u64, Answer)>, now: Now
     }
 }
 
-/// An answer about jobs goes to the requester alone, also without a subscription.
+/// An answer about jobs that no session has taken goes to the requester alone, at QoS 0.
 #[cold]
 pub(super) fn answer(shard: &mut Shard, requester: Requester, answer: Answer, now: Now) {
     release(shard, requester);
@@ -252,7 +303,13 @@ pub(super) fn check_order(
             let request = Request::new(order.thing, Operation::Summary, <_>::default(), now.wall);
             shared.things.push(Input::Request(
                 request,
-                Some(Waiter::Client(Requester { shard, conn: conn.id, bytes: 0 })),
+                Some(Waiter::Client(Requester {
+                    shard,
+                    conn: conn.id,
+                    bytes: 0,
+                    session: None,
+                    is_followed: false,
+                })),
             ));
         }
         return Some(Check::Pending);

@@ -11,7 +11,7 @@ use verge_things::{Output, Things};
 use super::{Input, Running, ThingSettings};
 use crate::components::things::{self as component, Change};
 use crate::mail::{ToHub, ToShard};
-use crate::shard::api::{ConnId, ShardIndex};
+use crate::shard::api::{ConnId, SessionNo, ShardIndex};
 use crate::shared::NodeShared;
 
 /// The client that waits for an answer.
@@ -20,6 +20,10 @@ pub struct Requester {
     pub(crate) shard: ShardIndex,
     pub(crate) conn: ConnId,
     pub(crate) bytes: usize,
+    /// Its session, for a request about jobs.
+    pub(crate) session: Option<SessionNo>,
+    /// It is the thing itself, and its session keeps such answers also at another node.
+    pub(crate) is_followed: bool,
 }
 
 /// Runs the shadows and jobs of a node.

@@ -132,6 +132,10 @@ impl ThingService {
         }
     }
 
+    pub(crate) fn requester(&self, ticket: u64) -> Option<Requester> {
+        if let Waiter::Client(it) = self.waiters.lock().get(&ticket)? { Some(*it) } else { None }
+    }
+
     pub(crate) fn take_waiter(&self, ticket: u64) -> Option<Waiter> {
         self.waiters.lock().remove(&ticket)
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use axum::extract::{Path, Query, Request, State};
+use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Json};
@@ -11,10 +11,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::sync::Mutex;
 use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::UtoipaMethodRouterExt as _;
 use utoipa_axum::routes;
+use verge_files::Manifest;
+use verge_mesh_proto::settings::VALUE_BYTES_MAX;
 use verge_runtime::clock::wall;
 use verge_service::admin::audit::Subject;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
+use verge_service::admin::remote::BODY_BYTES_MAX;
 use verge_things::view::{JobState, Overview};
 use verge_things::{Amendment, JOBS_MAX, Job, SETTING_PREFIX, Spec, Status};
 
@@ -44,7 +48,7 @@ struct NewJob {
     mountpoint: String,
     /// The share of the things that get it; 100 if left out.
     percent: Option<u8>,
-    /// It stops when this share of the finished executions has failed.
+    /// It stops when this share of the started executions has failed.
     stop_percent: Option<u8>,
     /// How many must have finished for that; 1 if left out.
     stop_after: Option<u32>,
@@ -60,10 +64,10 @@ struct JobChange {
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Force {
+pub(super) struct Force {
     /// Also if executions are in progress.
     #[serde(default)]
-    force: bool,
+    pub(super) force: bool,
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -192,7 +196,7 @@ async fn add(State(admin): Shared, Body(new): Body<NewJob>) -> Saved {
     (spec.stop_percent, spec.stop_after) = (new.stop_percent, new.stop_after.unwrap_or(1));
     if let Some((id, it)) = new.file.map(|it| admin.manifest(&it)).transpose()? {
         spec.file = Some(id.to_string());
-        let file = json!({"sha256": spec.file, "name": it.name, "bytes": it.bytes, "path": format!("/files/{id}")});
+        let file = json!({"sha256": spec.file, "name": name_for(&spec, &it)?, "bytes": it.bytes, "path": format!("/files/{id}")});
         if spec.document.insert("file".into(), file).is_some() {
             return Err(ApiError::invalid(
                 "document: with a file it cannot have the field \"file\"",
@@ -203,7 +207,43 @@ async fn add(State(admin): Shared, Body(new): Body<NewJob>) -> Saved {
     spec.created_at = jobs.iter().map(|it| it.job.spec.created_at + 1).fold(wall().0, u64::max);
     let key = format!("{}/{:012x}{:04x}", new.id, spec.created_at, rand::random::<u16>());
     let job = Job::new(key, spec).map_err(ApiError::invalid)?;
+    let bytes = json!(job.spec).to_string().len();
+    if bytes > VALUE_BYTES_MAX {
+        return Err(ApiError::invalid(format!(
+            "things: with the document they take {bytes} bytes, and a job has {VALUE_BYTES_MAX}: \
+             use a role, or several jobs"
+        )));
+    }
     save(&admin, &job, "", &job.spec).await
+}
+
+/// What a job's things are told that its file is called. A tenant never learns another's name for it.
+fn name_for<'a>(spec: &Spec, file: &'a Manifest) -> Result<&'a str, ApiError> {
+    let of_things = spec.things.iter().map(|it| &it[..it.rfind('/').map_or(0, |at| at + 1)]);
+    let mountpoints: BTreeSet<&str> =
+        of_things.chain(spec.role.as_ref().map(|_| &*spec.mountpoint)).collect();
+    let mut names = BTreeSet::new();
+    for mountpoint in mountpoints {
+        names.insert(file.names().find(|it| it.starts_with(mountpoint)).ok_or_else(|| {
+            ApiError::invalid(format!(
+                "file: the things under {mountpoint:?} could not download it: add it again, with a \
+                 name that begins so"
+            ))
+        })?);
+    }
+    let first = names.first().copied().unwrap_or(&file.name);
+    Ok(if names.len() > 1 { first.rsplit('/').next().unwrap_or(first) } else { first })
+}
+
+/// Let a job go on that has stopped; its results so far no longer count for its failure rate
+#[utoipa::path(post, path = "/api/v1/jobs/{id}/resume", tag = "jobs", params(("id" = String, Path)),
+    responses((status = OK, body = JobAnswer)))]
+async fn resume(State(admin): Shared, Path(id): Path<String>) -> Saved {
+    let state = named(admin.things_overview().await?, &id)?;
+    if state.status() != "STOPPED" {
+        return Err(conflict(format!("the job is {}", state.status())));
+    }
+    amend(&admin, &state.job, Amendment::Resume(state.job.spec.round.saturating_add(1))).await
 }
 
 /// Change the share of the things that get a job
@@ -215,7 +255,7 @@ async fn change(
     Body(change): Body<JobChange>,
 ) -> Saved {
     let state = named(admin.things_overview().await?, &id)?;
-    if state.status() != "IN_PROGRESS" {
+    if !matches!(state.status(), "IN_PROGRESS" | "STOPPED") {
         return Err(conflict(format!("the job is {}: create another", state.status())));
     }
     amend(&admin, &state.job, Amendment::Percent(change.percent, state.job.spec.widest_percent()))
@@ -262,7 +302,7 @@ async fn save(admin: &Admin, job: &Job, suffix: &str, value: &impl Serialize) ->
     Ok((subject, Json(JobAnswer::of(&named(admin.things_overview().await?, job.id())?))))
 }
 
-fn named(overview: Overview, id: &str) -> Result<JobState, ApiError> {
+pub(super) fn named(overview: Overview, id: &str) -> Result<JobState, ApiError> {
     let found = overview.jobs.into_iter().find(|it| it.job.id() == id);
     found.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, format!("no job has the id {id:?}")))
 }
@@ -272,6 +312,11 @@ fn conflict(cause: String) -> ApiError {
 }
 
 pub(super) fn routes() -> Api {
-    let api = Api::new().routes(routes!(list, add)).routes(routes!(show, change, delete));
-    api.routes(routes!(document)).routes(routes!(executions)).routes(routes!(cancel))
+    Api::new()
+        .routes(routes!(list, add).layer(DefaultBodyLimit::max(BODY_BYTES_MAX)))
+        .routes(routes!(show, change, delete))
+        .routes(routes!(document))
+        .routes(routes!(executions))
+        .routes(routes!(cancel))
+        .routes(routes!(resume))
 }

@@ -1,5 +1,6 @@
 //! The routes, metrics and alarms of shadows and jobs.
 
+mod executions;
 mod jobs;
 mod shadows;
 
@@ -45,6 +46,8 @@ struct ExecutionAnswer {
     thing: String,
     #[schema(value_type = String)]
     status: Status,
+    /// From 1; each retry raises it.
+    attempt: u32,
     /// The thing's `statusDetails`.
     details: BTreeMap<String, String>,
     started_at: Option<String>,
@@ -67,12 +70,14 @@ impl PartQuery {
 
 impl From<ExecutionRow> for ExecutionAnswer {
     fn from(
-        ExecutionRow { job, thing, status, details, started_at, updated_at, .. }: ExecutionRow,
+        ExecutionRow { job, thing, status, attempt, details, started_at, updated_at, .. }: ExecutionRow,
     ) -> Self {
         Self {
             job,
             thing,
             status,
+            // An earlier release has no retries, and does not say so.
+            attempt: attempt.max(1),
             details,
             started_at: started_at.map(time),
             updated_at: time(updated_at),
@@ -124,11 +129,11 @@ impl Admin {
     }
 }
 
-/// The job in progress that names a file, if any.
+/// The job in progress or stopped that names a file, if any.
 pub(super) fn job_with_file(things: &ThingService, hash: &str) -> Option<String> {
     let overview = things.last_overview();
     let found = overview.jobs.iter().find(|it| {
-        (it.status() == "IN_PROGRESS" || it.count(Status::InProgress) > 0)
+        (matches!(it.status(), "IN_PROGRESS" | "STOPPED") || it.count(Status::InProgress) > 0)
             && it.job.spec.file.as_deref() == Some(hash)
     });
     found.map(|it| it.job.id().to_owned())
@@ -194,7 +199,7 @@ pub(super) fn warnings(things: &ThingService) -> impl Iterator<Item = String> + 
 }
 
 pub(super) fn routes() -> Api {
-    shadows::routes().merge(jobs::routes())
+    shadows::routes().merge(jobs::routes()).merge(executions::routes())
 }
 
 fn time(secs: u64) -> String {

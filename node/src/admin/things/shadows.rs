@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::{Path, Query, Request, State};
+use axum::extract::{DefaultBodyLimit, Path, Query, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
 use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::router::UtoipaMethodRouterExt as _;
 use utoipa_axum::routes;
 use verge_runtime::clock::wall;
 use verge_service::admin::page::ApiError;
@@ -132,7 +133,7 @@ async fn show(State(admin): Shared, Path(thing): Path<String>) -> Result<Respons
     Ok(Json(ThingAnswer { thing, shadows, executions }).into_response())
 }
 
-async fn call(
+pub(super) async fn call(
     admin: &Admin,
     thing: String,
     operation: Operation,
@@ -180,5 +181,9 @@ fn respond(Answer { status, payload, .. }: Answer) -> Response {
 }
 
 pub(super) fn routes() -> Api {
-    Api::new().routes(routes!(get, update, delete)).routes(routes!(list)).routes(routes!(show))
+    let limit = DefaultBodyLimit::max(2 * BODY_BYTES_MAX);
+    Api::new()
+        .routes(routes!(get, update, delete).layer(limit))
+        .routes(routes!(list))
+        .routes(routes!(show))
 }

@@ -26,7 +26,7 @@ enum FilesCommand {
     List,
     /// Show how much of a file each node has
     Show { sha256: String },
-    /// Upload a file to an issuer, and print its SHA-256
+    /// Upload a file to an issuer, and print its SHA-256; one that exists gets one more name
     Add {
         file: PathBuf,
         #[command(flatten)]
@@ -40,6 +40,9 @@ enum FilesCommand {
         sha256: String,
         #[command(flatten)]
         options: Options,
+        /// Replace its further names; repeatable, '' for none
+        #[arg(long, value_name = "NAME")]
+        other_name: Option<Vec<String>>,
     },
     /// Delete a file at all nodes
     #[command(alias = "remove")]
@@ -65,10 +68,12 @@ pub(super) fn run(args: &CtlArgs, options: &FilesArgs, page: &str) -> Result<Sho
         }
         FilesCommand::Show { sha256 } => outlined(get(args, &path(sha256))?),
         FilesCommand::Add { file, options, sha256 } => add(args, file, options, sha256.clone())?,
-        FilesCommand::Set { sha256, options: Options { name, prefetch } } => {
-            let regions =
-                prefetch.as_ref().map(|all| Vec::from_iter(all.iter().filter(|it| !it.is_empty())));
-            let body = json!({"name": name, "prefetch": regions});
+        FilesCommand::Set { sha256, options: Options { name, prefetch }, other_name } => {
+            let listed =
+                |all: &Vec<String>| json!(Vec::from_iter(all.iter().filter(|it| !it.is_empty())));
+            let mut body = json!({"name": name, "prefetch": prefetch.as_ref().map(listed)});
+            // An earlier release refuses the field.
+            other_name.iter().for_each(|it| body["other_names"] = listed(it));
             outlined(args.api.call(Method::PUT, &path(sha256), Some(&body))?)
         }
         FilesCommand::Delete { sha256 } => outlined(delete(args, &path(sha256))?),

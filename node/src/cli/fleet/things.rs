@@ -96,7 +96,25 @@ enum JobsCommand {
         percent: u8,
     },
     /// Offer a job no more, and cancel its queued executions
-    Cancel(Forced),
+    Cancel {
+        #[command(flatten)]
+        job: Forced,
+        /// Cancel only the execution of this thing
+        #[arg(long)]
+        thing: Option<String>,
+    },
+    /// Let a job go on that has stopped at its failure rate
+    Resume { id: String },
+    /// Queue the failed and timed out executions of a job again
+    Retry {
+        id: String,
+        /// Only the execution of this thing, however it has ended without success
+        #[arg(long)]
+        thing: Option<String>,
+        /// Those with this status instead, such as REJECTED
+        #[arg(long, conflicts_with = "thing")]
+        status: Option<String>,
+    },
     /// Delete a job with its executions
     #[command(alias = "remove")]
     Delete(Forced),
@@ -131,7 +149,7 @@ struct NewJob {
     /// The share of the things that get it [default: 100]
     #[arg(long)]
     percent: Option<u8>,
-    /// Stop when this share of the finished executions has failed
+    /// Stop when this share of the started executions has failed
     #[arg(long, value_name = "PERCENT")]
     stop_percent: Option<u8>,
     /// How many must have finished for that [default: 1]
@@ -171,6 +189,12 @@ pub(super) fn shadows(args: &CtlArgs, options: &ShadowsArgs, page: &str) -> Resu
 
 pub(super) fn jobs(args: &CtlArgs, options: &JobsArgs, page: &str) -> Result<Shown, Failure> {
     let path = |id: &str, rest: &str| format!("/api/v1/jobs/{}{rest}", escaped(id));
+    let post = |id: &str, thing: &Option<String>, verb: &str| {
+        let execution = thing.as_ref().map(|it| format!("/executions/{}", escaped(it)));
+        args.api
+            .call(Method::POST, &path(id, &(execution.unwrap_or_default() + verb)), None)
+            .map(outlined)
+    };
     match options.command.as_ref().unwrap_or(&JobsCommand::List) {
         JobsCommand::List => {
             let titles = [
@@ -204,7 +228,7 @@ pub(super) fn jobs(args: &CtlArgs, options: &JobsArgs, page: &str) -> Result<Sho
                 args,
                 path(id, "/executions") + page,
                 [("status", status), ("after", after)],
-                &["thing", "status", "updated_at", "details"],
+                &["thing", "status", "updated_at", "details", "attempt"],
             )
         }
         JobsCommand::Add(new) => {
@@ -214,10 +238,14 @@ pub(super) fn jobs(args: &CtlArgs, options: &JobsArgs, page: &str) -> Result<Sho
             .api
             .call(Method::PUT, &path(id, ""), Some(&json!({"percent": percent})))
             .map(outlined),
-        JobsCommand::Cancel(Forced { id, force }) => args
-            .api
-            .call(Method::POST, &path(id, &format!("/cancel?force={force}")), None)
-            .map(outlined),
+        JobsCommand::Cancel { job: Forced { id, force }, thing } => {
+            post(id, thing, &format!("/cancel?force={force}"))
+        }
+        JobsCommand::Resume { id } => post(id, &None, "/resume"),
+        JobsCommand::Retry { id, thing, status } => {
+            let only = status.as_ref().map(|it| format!("?status={}", escaped(&it.to_uppercase())));
+            post(id, thing, &format!("/retry{}", only.unwrap_or_default()))
+        }
         JobsCommand::Delete(Forced { id, force }) => {
             delete(args, &path(id, &format!("?force={force}"))).map(outlined)
         }

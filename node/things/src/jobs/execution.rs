@@ -9,6 +9,9 @@ use serde_json::{Value, json};
 /// The longest timeout: a week.
 pub(crate) const MINUTES_MAX: u32 = 10_080;
 
+/// Each attempt has so many values of [`Execution::version`], so a retry is a later version.
+const ATTEMPT_VERSIONS: u32 = 1_000_000;
+
 /// The status of an execution.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
@@ -19,7 +22,7 @@ pub enum Status {
     Queued,
     /// Started by its thing.
     InProgress,
-    /// Its job was cancelled or has stopped.
+    /// It or its job was cancelled.
     Canceled,
     /// Its thing did not report in time.
     TimedOut,
@@ -44,7 +47,7 @@ pub(crate) struct Execution {
     pub(crate) queued_at: u64,
     pub(crate) started_at: Option<u64>,
     pub(crate) details: BTreeMap<String, String>,
-    /// The job's timer and the step timer: the version that set each, and its minutes.
+    /// The job's timer and the step timer: the attempt or version that set each, and its minutes.
     pub(crate) timers: [Option<(u32, u32)>; 2],
     /// A result that came when it had ended here. It counts if it proves to have been running elsewhere.
     pub(crate) refused: Option<Status>,
@@ -81,6 +84,9 @@ impl Execution {
             // A timeout ends only the version that it saw.
             let is_timeout = it.status == Status::TimedOut;
             (
+                // A retry is needless once an earlier attempt proves to have worked.
+                it.status == Status::Succeeded,
+                it.attempt(),
                 it.started_at.is_some(),
                 if is_timeout { Status::InProgress } else { it.status },
                 it.version,
@@ -88,7 +94,9 @@ impl Execution {
             )
         };
         let further = (progress(self), self).max((progress(other), other)).1;
-        let mut both = Self { refused: self.refused.max(other.refused), ..further.clone() };
+        let of_attempt = [self, other].into_iter().filter(|it| it.attempt() == further.attempt());
+        let refused = of_attempt.filter_map(|it| it.refused).max();
+        let mut both = Self { refused, ..further.clone() };
         if let Some(result) = both.refused.filter(|_| both.status == Status::InProgress) {
             both.advance(result, both.updated_at);
         }
@@ -96,17 +104,34 @@ impl Execution {
     }
 
     pub(crate) fn advance(&mut self, status: Status, secs: u64) {
+        let step = u32::from(self.version_number() < ATTEMPT_VERSIONS - 1);
         (self.status, self.updated_at, self.version) =
-            (status, secs, self.version.saturating_add(1));
+            (status, secs, self.version.saturating_add(step));
         if !status.is_pending() {
             self.timers = [None; 2];
         }
     }
 
+    /// A queued execution, for the attempt after so many others.
+    pub(crate) fn queued(attempts: u32, secs: u64) -> Self {
+        let version = attempts.saturating_mul(ATTEMPT_VERSIONS).saturating_add(1);
+        Self { version, queued_at: secs, updated_at: secs, ..Self::default() }
+    }
+
+    /// AWS's `executionNumber`, from 1.
+    pub(crate) fn attempt(&self) -> u32 {
+        self.version / ATTEMPT_VERSIONS + 1
+    }
+
+    /// AWS's `versionNumber`, from 1 in each attempt.
+    pub(crate) fn version_number(&self) -> u32 {
+        self.version % ATTEMPT_VERSIONS
+    }
+
     pub(crate) fn summary(&self, id: &str) -> Value {
         let mut summary = json!({
             "jobId": id, "queuedAt": self.queued_at, "lastUpdatedAt": self.updated_at,
-            "versionNumber": self.version, "executionNumber": 1,
+            "versionNumber": self.version_number(), "executionNumber": self.attempt(),
         });
         self.started_at.into_iter().for_each(|it| summary["startedAt"] = it.into());
         summary
@@ -122,7 +147,7 @@ impl Execution {
     }
 
     pub(crate) fn state(&self) -> Value {
-        self.with_status(json!({"versionNumber": self.version}))
+        self.with_status(json!({"versionNumber": self.version_number()}))
     }
 }
 

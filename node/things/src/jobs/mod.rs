@@ -6,6 +6,7 @@
 pub(crate) mod execution;
 pub(crate) mod requests;
 pub(crate) mod spec;
+pub(crate) mod stop;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -34,6 +34,8 @@ struct Entry {
     job: Arc<Job>,
     execution: Execution,
     is_changed: bool,
+    /// While the execution is queued, its thing is not told of it and cannot start it.
+    is_paused: bool,
 }
 
 impl<'a> Executions<'a> {
@@ -44,22 +46,38 @@ impl<'a> Executions<'a> {
             if let Some(execution) =
                 table.row(&this.key(job))?.and_then(|it| it.document.into_execution())
             {
-                this.all.insert(
-                    job.id().into(),
-                    Entry { job: Arc::clone(job), execution, is_changed: false },
-                );
+                let (job, is_paused) = (Arc::clone(job), table.head.is_stopped(job));
+                let entry = Entry { job, execution, is_changed: false, is_paused };
+                this.all.insert(entry.job.id().into(), entry);
             }
         }
         this.told = this.pending_ids();
         Ok(this)
     }
 
-    /// Queues the jobs that are new to the thing, and cancels what belongs to one that has ended.
+    /// Withholds the queued executions of jobs for a role that the thing no longer has.
+    pub(crate) fn require_roles(&mut self, roles: &[String]) {
+        for entry in self.all.values_mut() {
+            entry.is_paused |= entry.job.spec.role.as_ref().is_some_and(|it| !roles.contains(it));
+        }
+        self.told = self.pending_ids();
+    }
+
+    /// The keys of the jobs whose executions are withheld.
+    pub(crate) fn withheld(&self) -> Vec<String> {
+        self.all.values().filter(|it| it.is_withheld()).map(|it| it.job.key.clone()).collect()
+    }
+
+    pub(crate) fn has_pending(&self) -> bool {
+        !self.pending().is_empty()
+    }
+
+    /// Queues the jobs that are new to the thing, and cancels what belongs to a cancelled one.
     pub(crate) fn review(&mut self, jobs: &Jobs, table: &Table, is_offered: impl Fn(&Job) -> bool) {
         for job in jobs.current() {
-            let has_ended = table.head.has_ended(job);
+            let (has_ended, is_stopped) = (job.spec.is_canceled, table.head.is_stopped(job));
             match self.all.get(job.id()).map(|it| it.execution.status) {
-                None if !has_ended && is_offered(job) => self.offer(job, false),
+                None if !has_ended && !is_stopped && is_offered(job) => self.offer(job, false),
                 Some(Status::Queued) if has_ended => self.end(&job.key, Status::Canceled),
                 Some(Status::InProgress) if job.spec.is_forced => {
                     self.end(&job.key, Status::Canceled)
@@ -70,20 +88,41 @@ impl<'a> Executions<'a> {
     }
 
     /// Creates an execution, unless there is one.
-    pub(crate) fn offer(&mut self, job: &Arc<Job>, has_ended: bool) {
-        let status = if has_ended { Status::Canceled } else { Status::Queued };
-        let execution = Execution {
-            status,
-            version: 1,
-            queued_at: self.secs,
-            updated_at: self.secs,
-            ..<_>::default()
-        };
-        self.all.entry(job.id().into()).or_insert(Entry {
-            job: Arc::clone(job),
-            execution,
-            is_changed: true,
-        });
+    pub(crate) fn offer(&mut self, job: &Arc<Job>, is_paused: bool) {
+        let status = if job.spec.is_canceled { Status::Canceled } else { Status::Queued };
+        let execution = Execution { status, ..Execution::queued(0, self.secs) };
+        let entry = Entry { job: Arc::clone(job), execution, is_changed: true, is_paused };
+        self.all.entry(job.id().into()).or_insert(entry);
+    }
+
+    /// The operator takes the thing out of a job, also before that has reached it.
+    pub(crate) fn cancel(&mut self, job: &Arc<Job>, is_forced: bool) -> Result<Value, Rejection> {
+        self.offer(job, true);
+        let entry = self.all.get_mut(job.id()).ok_or(Rejection::NoExecution)?;
+        match entry.execution.status {
+            Status::Canceled => {}
+            Status::InProgress if !is_forced => return Err(Rejection::Running),
+            Status::Queued | Status::InProgress => {
+                entry.execution.advance(Status::Canceled, self.secs);
+                entry.is_changed = true;
+            }
+            Status::TimedOut | Status::Rejected | Status::Failed | Status::Succeeded => {
+                return Err(Rejection::Transition(Some(entry.execution.state())));
+            }
+        }
+        Ok(entry.execution.state())
+    }
+
+    /// The operator queues an execution again that has ended without success.
+    pub(crate) fn retry(&mut self, id: &str) -> Result<Value, Rejection> {
+        let entry = self.all.get_mut(id).ok_or(Rejection::NoExecution)?;
+        let status = entry.execution.status;
+        if status.is_pending() || status == Status::Succeeded || entry.job.spec.is_canceled {
+            return Err(Rejection::Transition(Some(entry.execution.state())));
+        }
+        entry.execution = Execution::queued(entry.execution.attempt(), self.secs);
+        entry.is_changed = true;
+        Ok(entry.execution.state())
     }
 
     pub(crate) fn end(&mut self, key: &str, status: Status) {
@@ -154,9 +193,11 @@ impl<'a> Executions<'a> {
 
     pub(crate) fn describe(&self, id: &str, fields: &Fields) -> Result<Value, Rejection> {
         let has_document = flag(fields, "includeJobDocument")?.unwrap_or(true);
-        check_number(fields)?;
-        match self.all.get(id) {
-            _ if id == NEXT => Ok(self.shown(self.pending().first().copied(), has_document)),
+        let entry = if id == NEXT { self.pending().first().copied() } else { self.all.get(id) };
+        check_number(fields, entry)?;
+        match entry {
+            _ if id == NEXT => Ok(self.shown(entry, has_document)),
+            Some(entry) if entry.is_withheld() => Err(Rejection::Paused),
             Some(entry) if entry.execution.status.is_pending() => {
                 Ok(self.shown(Some(entry), has_document))
             }
@@ -179,8 +220,12 @@ impl<'a> Executions<'a> {
         };
         let wanted =
             (flag(fields, "includeJobExecutionState")?, flag(fields, "includeJobDocument")?);
-        check_number(fields)?;
+        check_number(fields, self.all.get(id))?;
         let entry = self.all.get_mut(id).ok_or(Rejection::NoExecution)?;
+        // A result is taken, since the thing may have started it where that was not known.
+        if entry.is_withheld() && status.is_pending() {
+            return Err(Rejection::Paused);
+        }
         if !entry.execution.status.is_pending() {
             let Execution { status: ended, refused, .. } = &mut entry.execution;
             if matches!(ended, Status::Canceled | Status::TimedOut)
@@ -192,7 +237,7 @@ impl<'a> Executions<'a> {
             return Err(Rejection::Transition(Some(entry.execution.state())));
         }
         if number(fields, "expectedVersion")?
-            .is_some_and(|it| it != i64::from(entry.execution.version))
+            .is_some_and(|it| it != i64::from(entry.execution.version_number()))
         {
             return Err(Rejection::Version(Some(entry.execution.state())));
         }
@@ -212,8 +257,8 @@ impl<'a> Executions<'a> {
     }
 
     fn pending(&self) -> Vec<&Entry> {
-        let mut pending =
-            Vec::from_iter(self.all.values().filter(|it| it.execution.status.is_pending()));
+        let is_pending = |it: &&Entry| it.execution.status.is_pending() && !it.is_withheld();
+        let mut pending = Vec::from_iter(self.all.values().filter(is_pending));
         pending.sort_by_key(|it| it.order());
         pending
     }
@@ -243,6 +288,10 @@ impl<'a> Executions<'a> {
 }
 
 impl Entry {
+    fn is_withheld(&self) -> bool {
+        self.is_paused && self.execution.status == Status::Queued
+    }
+
     fn order(&self) -> (bool, Option<&str>) {
         order(&self.execution, &self.job.key)
     }
@@ -264,7 +313,7 @@ impl Entry {
             }
             Some(_) => return Err(Invalid("stepTimeoutInMinutes must be between 1 and 10080")),
         }
-        next.timers[0] = self.job.spec.timeout_minutes.map(|it| (0, it));
+        next.timers[0] = self.job.spec.timeout_minutes.map(|it| (next.attempt() - 1, it));
         next.started_at.get_or_insert(secs);
         next.advance(status, secs);
         (self.execution, self.is_changed) = (next, true);
@@ -276,8 +325,10 @@ impl Entry {
 pub(crate) fn event(key: &str, thing: &str, execution: &Execution) -> Option<(String, Value)> {
     let (id, operation) =
         (super::id_of(key), Some(execution.status).filter(|it| !it.is_pending())?.label());
+    let mut event_id = format!("{key}/{thing}/{operation}");
+    event_id.extend((execution.attempt() > 1).then(|| format!("/{}", execution.attempt())));
     let event = json!({
-        "eventType": "JOB_EXECUTION", "eventId": format!("{key}/{thing}/{operation}"),
+        "eventType": "JOB_EXECUTION", "eventId": event_id,
         "operation": operation, "jobId": id, "thingName": split(thing).1,
     });
     Some((of_event(thing, id, operation), execution.with_status(event)))
@@ -288,10 +339,10 @@ fn order<'a>(execution: &Execution, key: &'a str) -> (bool, Option<&'a str>) {
     (execution.status == Status::Queued, key.rsplit('/').next())
 }
 
-/// A job runs once at each thing.
-fn check_number(fields: &Fields) -> Result<(), Rejection> {
+/// Only the last attempt is kept.
+fn check_number(fields: &Fields, entry: Option<&Entry>) -> Result<(), Rejection> {
     number(fields, "executionNumber")?
-        .filter(|it| *it != 1)
+        .filter(|it| *it != entry.map_or(1, |it| it.execution.attempt().into()))
         .map_or(Ok(()), |_| Err(Rejection::NoExecution))
 }
 

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use verge_model::ClientKey;
 
-use super::execution::{MINUTES_MAX, Status, Tally};
+use super::execution::MINUTES_MAX;
+use super::stop::StopNames;
 use crate::topic::{is_name, is_thing, split};
 
 /// A job's setting is this and its key.
@@ -35,7 +36,7 @@ pub struct Spec {
     pub percent: u8,
     /// The highest share before that.
     pub earlier_percent: u8,
-    /// It stops when this share of the finished executions has failed.
+    /// It stops when this share of the started executions has failed.
     pub stop_percent: Option<u8>,
     /// How many must have finished for that.
     pub stop_after: u32,
@@ -47,6 +48,9 @@ pub struct Spec {
     pub is_forced: bool,
     /// In milliseconds since 1970.
     pub created_at: u64,
+    /// How often it was resumed.
+    #[serde(skip)]
+    pub round: u32,
 }
 
 /// A change of a job. Each kind is a setting of its own, `KEY/NAME`, so that none undoes a cancellation
@@ -60,6 +64,8 @@ pub enum Amendment {
     Cancel,
     /// That and [`Spec::is_forced`].
     Force,
+    /// [`Spec::round`]. It lifts the stop of the round before.
+    Resume(u32),
 }
 
 /// Why a job is refused.
@@ -99,6 +105,7 @@ pub struct Job {
     pub spec: Spec,
     /// The highest [rank](rank) that it is offered to, and that it ever was.
     rank_max: [Option<u64>; 2],
+    pub(crate) stop: StopNames,
 }
 
 impl Job {
@@ -118,7 +125,7 @@ impl Job {
                 Some(count) => ranks.iter().copied().take(count).next_back(),
                 None => ((u128::from(percent) << 64) / 100).checked_sub(1).map(|it| it as u64),
             });
-        Ok(Self { key, spec, rank_max })
+        Ok(Self { stop: StopNames::new(&key, spec.round), key, spec, rank_max })
     }
 
     /// What things and operators call it.
@@ -144,11 +151,12 @@ impl Job {
         is_target && Some(rank(self.id(), thing)) <= self.rank_max[1]
     }
 
-    pub(crate) fn fails_too_often(&self, tally: &Tally) -> bool {
-        let failed = tally[Status::Failed] + tally[Status::Rejected] + tally[Status::TimedOut];
-        let finished = failed + tally[Status::Succeeded];
-        finished >= self.spec.stop_after.into()
-            && self.spec.stop_percent.is_some_and(|it| failed * 100 >= finished * u64::from(it))
+    /// Whether it could be offered to a thing, at some percentage and with the role.
+    pub(crate) fn may_be_for(&self, thing: &str) -> bool {
+        match self.spec.role {
+            Some(_) => split(thing).0 == self.spec.mountpoint,
+            None => self.spec.things.contains(thing),
+        }
     }
 }
 
@@ -160,6 +168,7 @@ impl Amendment {
             Self::Percent(..) => "percent",
             Self::Cancel => "cancel",
             Self::Force => "force",
+            Self::Resume(_) => "resume",
         }
     }
 
@@ -169,6 +178,7 @@ impl Amendment {
             Self::Percent(now, earlier) => (spec.percent, spec.earlier_percent) = (now, earlier),
             Self::Cancel => spec.is_canceled = true,
             Self::Force => (spec.is_canceled, spec.is_forced) = (true, true),
+            Self::Resume(round) => spec.round = round,
         }
     }
 }

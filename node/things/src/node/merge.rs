@@ -81,7 +81,7 @@ impl Things {
             {
                 tracing::error!(thing, %error, "the shadows of a thing could not be read");
             }
-            self.watches.handle_answer(thing, sender.key, best.min(*coverage));
+            self.watches.handle_answer(thing, (sender.key, best.min(*coverage)), self.table.uptime);
             self.step.fetched.push(thing.clone());
         }
         if let Some((cursor, _)) = page.feed.filter(|_| !sender.is_refused) {

@@ -164,7 +164,7 @@ impl Mesh {
     /// Whether this node tells a thing of a change that every replica makes. A unit that watches the
     /// thing does so itself. Otherwise it is one of the linked replicas, the nearest by hash.
     pub(super) fn notifies(&self, thing: &str) -> bool {
-        let hash = ClientKey { principal: "".into(), client_id: thing.into() }.stable_hash();
+        let hash = hash_of(thing);
         self.is_replica
             && self.homes.iter().all(|it| it.0 ^ hash > self.node.0 ^ hash)
             && !self.is_watched(thing)
@@ -202,7 +202,12 @@ impl Mesh {
     }
 
     fn greet(&mut self, hello: &Hello, table: &Table, outputs: &mut VecDeque<Output>) {
+        // An earlier release knows only firm stops.
+        let firm = hello.stopped.iter().map(|it| it.trim_end_matches('?').to_owned()).collect();
+        let for_earlier = Hello { stopped: firm, ..hello.clone() };
         for (key, peer) in &mut self.peers {
+            let is_earlier = peer.hello.is_some() && !peer.exchange.is_understood;
+            let hello = if is_earlier { &for_earlier } else { hello };
             if peer.told.as_ref() != Some(hello) {
                 peer.told = Some(hello.clone());
                 outputs.push_back(Output::Send(*key, Frame::Hello(hello.clone()).encode()));
@@ -214,4 +219,9 @@ impl Mesh {
             }
         }
     }
+}
+
+/// It is the same at every node and in every version.
+pub(super) fn hash_of(thing: &str) -> u64 {
+    ClientKey { principal: "".into(), client_id: thing.into() }.stable_hash()
 }

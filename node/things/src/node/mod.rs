@@ -7,14 +7,26 @@
 //! |---|---|
 //! | `mesh` | which nodes are replicas |
 //! | `watches` | the things in use here, and whether their documents are complete |
+//! | `copies` | which cached copies can be current |
+//! | `rounds` | gathers a thing's changes from other nodes |
+//! | `claims` | makes `version` a lock |
 //! | `serve` | answers requests |
+//! | `telling` | what a connected thing is told again |
 //! | `unplaced` | results for jobs that are not known yet |
 //! | `merge` | takes peers' pages |
-//! | `upkeep` | timeouts, failure rates, deleted jobs and the cache |
+//! | `stops` | failure rates |
+//! | `absent` | lost peers, which may hold results |
+//! | `upkeep` | timeouts, deleted jobs and the cache |
 
+mod absent;
+mod claims;
+mod copies;
 mod merge;
 mod mesh;
+mod rounds;
 mod serve;
+mod stops;
+mod telling;
 mod unplaced;
 mod upkeep;
 mod watches;
@@ -30,9 +42,10 @@ use verge_storage::{Batch, Store, StoreError};
 
 pub use self::mesh::Members;
 use self::mesh::Mesh;
+use self::rounds::{Asker, Ended, Rounds};
 use self::upkeep::Upkeep;
 use self::watches::Watches;
-use crate::frame::{Coverage, Frame};
+use crate::frame::{Coverage, Frame, REVISION};
 use crate::jobs::Jobs;
 use crate::peer::{Peer, WINDOW};
 use crate::request::finish;
@@ -49,6 +62,9 @@ pub struct Things {
     jobs: Jobs,
     mesh: Mesh,
     watches: Watches,
+    rounds: Rounds,
+    stops: stops::Stops,
+    absent: absent::Absent,
     upkeep: Upkeep,
     unplaced: unplaced::Unplaced,
     counts: Counts,
@@ -116,6 +132,9 @@ impl Things {
             table,
             jobs: Jobs::default(),
             watches: Watches::default(),
+            rounds: Rounds::default(),
+            stops: <_>::default(),
+            absent: <_>::default(),
             upkeep: Upkeep::new(documents_max),
             counts: Counts::default(),
             unplaced: <_>::default(),
@@ -175,9 +194,14 @@ impl Things {
 
     /// Its link has ended.
     pub fn handle_link_down(&mut self, peer: NodeKey) {
-        if self.mesh.peers.remove(&peer).is_some() {
-            self.mesh.are_members_stale = true;
-            self.watches.forget(peer);
+        let Some(lost) = self.mesh.peers.remove(&peer) else { return };
+        self.mesh.are_members_stale = true;
+        self.mesh.homes.retain(|it| *it != peer);
+        self.watches.forget(peer);
+        let (run, things) = (lost.run(), lost.into_watched());
+        things.iter().for_each(|it| self.rounds.note_watcher(it, peer, false));
+        if let Some(run) = run.filter(|_| self.mesh.is_replica && !self.jobs.all.is_empty()) {
+            self.absent.note_lost((peer, run), things, self.table.uptime);
         }
     }
 
@@ -193,8 +217,10 @@ impl Things {
         is_granted: impl Fn(&str, bool) -> bool,
     ) -> Result<(), postcard::Error> {
         let Some(peer) = self.mesh.peers.get_mut(&from) else { return Ok(()) };
-        match postcard::from_bytes(bytes)? {
+        let (frame, rest) = postcard::take_from_bytes(bytes)?;
+        match frame {
             Frame::Hello(hello) => {
+                peer.exchange.is_understood = rest.first() >= Some(&REVISION);
                 let is_filled = hello.is_filled;
                 if peer.hello.replace(hello).is_none_or(|it| it.is_filled != is_filled) {
                     // It may have better answers now.
@@ -203,7 +229,17 @@ impl Things {
             }
             Frame::Follow(cursor) => peer.handle_follow(self.table.head.known_at(cursor)),
             Frame::Watch(things) => {
-                things.into_iter().for_each(|(thing, begins)| peer.handle_watch(thing, begins));
+                let lent_until =
+                    self.mesh.is_replica.then_some(self.table.uptime + copies::AGE_MAX);
+                for (thing, begins) in things {
+                    if !begins {
+                        self.rounds.note_watcher(&thing, from, false);
+                        peer.end_watch(thing, lent_until);
+                    } else if peer.begin_watch(&thing) {
+                        self.rounds.note_watcher(&thing, from, true);
+                        self.rounds.begin(Asker::Watcher(from), (thing, from), None);
+                    }
+                }
                 self.outputs.push_back(Output::Send(from, Frame::Watching.encode()));
             }
             Frame::Watching => peer.handle_watching(),
@@ -224,6 +260,14 @@ impl Things {
                 peer.pages.push_back(page);
             }
             Frame::Stored => peer.handle_stored(),
+            Frame::Outdated(things) if peer.is_replica => {
+                things.iter().for_each(|it| self.watches.copies.note_outdated(it));
+            }
+            Frame::Outdated(_) => {}
+            Frame::Ask(id, question) => {
+                self.rounds.handle_question((from, id), question, &self.mesh)
+            }
+            Frame::Reply(reply) => peer.exchange.handle_reply(reply, peer.pages.len()),
         }
         Ok(())
     }
@@ -236,11 +280,17 @@ impl Things {
         let is_writable = !is_disk_full && self.paused_until <= now.mono;
         let has_recovered = !std::mem::replace(&mut self.is_writable, is_writable) && is_writable;
         self.table.begin_step(now);
+        let homes = self.mesh.homes.clone();
         if self.mesh.review(&mut self.table, is_writable, now.mono, &mut self.outputs)
             || has_recovered
         {
             self.watches.review_all();
         }
+        if self.mesh.homes.iter().any(|it| !homes.contains(it)) {
+            self.watches.copies.note_new_replica();
+        }
+        self.forget_expired(now.mono);
+        self.advance_rounds(now.mono);
         let has_sent = self.send_pages();
         if is_writable && let Err(error) = self.write(now) {
             tracing::error!(%error, "shadows and jobs could not be read");
@@ -270,7 +320,7 @@ impl Things {
         Some(if has_sent || has_merged {
             now.mono
         } else {
-            self.watches.due_at().min(now.mono + upkeep::PERIOD)
+            self.watches.due_at().min(self.rounds.due_at()).min(now.mono + upkeep::PERIOD)
         })
     }
 
@@ -280,6 +330,8 @@ impl Things {
         for (key, peer) in &mut self.mesh.peers {
             let merged = std::mem::take(&mut peer.merged);
             if is_stored {
+                peer.exchange.pages_stored += merged as u64;
+                peer.is_feed_behind |= !self.table.changed.is_empty();
                 for page in peer.pages.drain(..merged) {
                     peer.is_caught_up |= page.feed.is_some_and(|it| it.1);
                     self.outputs.push_back(Output::Send(*key, Frame::Stored.encode()));
@@ -293,7 +345,9 @@ impl Things {
                 true => (self.restored, self.undeleted) = <_>::default(),
                 false => self.undeleted.extend(step.answered.into_iter().filter_map(|it| it.0.row)),
             }
-            step.served.iter().for_each(|it| self.watches.close_if_unused(it, &mut self.mesh));
+            for thing in &step.served {
+                self.watches.close_if_unused(thing, &mut self.mesh, self.table.uptime);
+            }
             // Until a replica knows that a watch has ended, it leaves notifications to this node.
             self.send_watches();
         } else {
@@ -336,7 +390,7 @@ impl Things {
         // Before any merge, so that they are stamped as if the node had not stopped.
         for request in self.restored.clone() {
             let is_known = self.mesh.is_replica || self.table.has_copy(&request.thing);
-            self.answer(&request, is_known);
+            drop(self.answer(&request, is_known));
         }
         for request in self.unplaced.take_known(|id| self.jobs.current().any(|it| it.id() == id)) {
             self.watches.push(request, now.mono);
@@ -346,6 +400,21 @@ impl Things {
         }
         self.keep_up(now.mono)?;
         self.merge_pages()
+    }
+
+    fn advance_rounds(&mut self, now: Millis) {
+        let ended = self.rounds.advance(&mut self.mesh, &self.table, now, &mut self.outputs);
+        for Ended { asker, thing, verdict } in ended {
+            match asker {
+                Asker::Own(number) => {
+                    self.watches.end_check(&thing, number, verdict, self.table.uptime)
+                }
+                Asker::Watcher(peer) => {
+                    _ = self.mesh.peers.entry(peer).and_modify(|it| it.answer_watch(thing))
+                }
+                Asker::Question(..) => {}
+            }
+        }
     }
 
     fn send_watches(&mut self) {
@@ -369,7 +438,7 @@ impl Things {
             false
                 if *is_replica && table.head.is_filled
                     || watches.is_known(thing)
-                    || table.has_copy(thing) =>
+                    || watches.copies.can_be_current(thing, table) =>
             {
                 Coverage::Cached
             }
@@ -379,7 +448,8 @@ impl Things {
         for (key, peer) in peers {
             peer.withhold(|thing| !may_read(*key, thing));
             let page = peer.next_page(table, homes.contains(key), coverage);
-            outputs.extend(page.map(|it| Output::Send(*key, it)));
+            let frames = page.into_iter().chain(std::iter::from_fn(|| peer.next_notice()));
+            outputs.extend(frames.map(|it| Output::Send(*key, it)));
         }
         outputs.len() > before
     }

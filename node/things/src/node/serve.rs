@@ -6,13 +6,15 @@ use serde_json::{Value, json};
 use verge_model::Millis;
 use verge_storage::StoreError;
 
-use super::Things;
+use super::rounds::Asker;
+use super::{Things, copies, stops};
 use crate::Status;
+use crate::frame::Claim;
 use crate::jobs::requests::Executions;
-use crate::request::{Rejection, finish};
+use crate::request::{Checks, Rejection, Verdict, finish};
 use crate::shadow::requests::Call;
-use crate::table::{COPIES, Key};
-use crate::topic::of_shadow;
+use crate::table::Key;
+use crate::topic::{Reserved, of_shadow};
 use crate::view::{ExecutionRow, ShadowRow, Summary};
 use crate::{Answer, Job, Operation, Publication, Request};
 
@@ -25,15 +27,15 @@ impl Things {
         self.table.read_bytes.set(0);
         for _ in 0..TURNS_MAX {
             let Some(thing) = self.watches.next_due(now) else { return };
+            self.gather_for_new_client(&thing);
             let (is_ready, request) =
                 self.watches.advance(&thing, &mut self.mesh, &self.table, now);
             if let Some(request) = request {
-                let answer = self.answer(&request, is_ready);
-                self.step.answered.push((request, answer));
+                self.serve(request, is_ready);
             }
             if is_ready
                 && self.is_writable
-                && let Err(error) = self.review(&thing)
+                && let Err(error) = self.review(&thing, now)
             {
                 tracing::error!(thing, %error, "the jobs of a thing could not be read");
             }
@@ -44,14 +46,59 @@ impl Things {
         }
     }
 
+    /// A replica does for its own client what it does before it answers a unit's watch.
+    fn gather_for_new_client(&mut self, thing: &str) {
+        let watch = self.watches.get_mut(thing).filter(|it| !it.is_checking());
+        if watch.is_some_and(|it| std::mem::take(&mut it.has_new_client))
+            && self.mesh.is_replica
+            && !self.mesh.peers.is_empty()
+        {
+            let asker = Asker::Own(self.watches.begin_check(thing, None));
+            self.rounds.begin(asker, (thing.into(), self.mesh.node), None);
+        }
+    }
+
+    fn serve(&mut self, mut request: Request, is_known: bool) {
+        match self.answer(&request, is_known) {
+            Ok(answer) => {
+                let watch =
+                    self.watches.get_mut(&request.thing).filter(|_| request.topic.is_some());
+                watch
+                    .into_iter()
+                    .for_each(|it| it.telling.note_answer(&request.operation, answer.status));
+                self.step.answered.push((request, answer));
+            }
+            Err(claim) => {
+                let (thing, claimed) =
+                    (request.thing.clone(), claim.as_ref().map(|it| it.position));
+                request.checks = Checks { is_waiting: true, claimed, ..Checks::default() };
+                let asker = Asker::Own(self.watches.begin_check(&thing, Some(request)));
+                self.rounds.begin(asker, (thing, self.mesh.node), claim);
+            }
+        }
+    }
+
     /// Carries out a request. Without `is_known`, the thing may have documents that are not here.
-    pub(super) fn answer(&mut self, request: &Request, is_known: bool) -> Answer {
+    ///
+    /// # Errors
+    /// Other nodes must be asked first, and perhaps grant a claim.
+    pub(super) fn answer(
+        &mut self,
+        request: &Request,
+        is_known: bool,
+    ) -> Result<Answer, Option<Claim>> {
         let Request { thing, operation, topic, row, .. } = request;
         let (mut news, token, is_of_jobs) = (Vec::new(), request.token(), operation.is_of_jobs());
         let result = match self.carry_out(request, is_known, &mut news) {
             Err(Rejection::NoExecution) => self.answer_without_execution(request),
+            Err(absent @ Rejection::NoShadow(_)) => {
+                Err(self.doubt_of_absence(request).unwrap_or(absent))
+            }
             result => result,
         };
+        if let Err(Rejection::Unchecked(claim)) = result {
+            return Err(claim);
+        }
         let suffix = if result.is_ok() { "accepted" } else { "rejected" };
         let topic = match (topic, operation, &result) {
             (Some(topic), ..) => Some(format!("{topic}/{suffix}")),
@@ -70,13 +117,42 @@ impl Things {
         self.step
             .publications
             .extend(published.map(|topic| Publication { topic, payload: payload.clone() }));
-        if is_known {
-            self.publish(news, token.as_deref().filter(|_| !is_of_jobs));
-        }
+        // An event is true whatever else the thing has.
+        news.retain(|(topic, _)| {
+            is_known || Reserved::of(topic).is_some_and(|it| it.name.is_none())
+        });
+        self.publish(news, token.as_deref().filter(|_| !is_of_jobs));
         row.iter()
             .filter(|it| self.is_writable && !self.unplaced.has(it))
             .for_each(|it| self.table.unset(it.to_vec()));
-        Answer { status, payload, topic: topic.filter(|_| is_of_jobs) }
+        Ok(Answer { status, payload, topic: topic.filter(|_| is_of_jobs) })
+    }
+
+    /// Firmware writes its defaults after a 404, so only a replica's word can be the ground for one.
+    fn doubt_of_absence(&self, request: &Request) -> Option<Rejection> {
+        let Request { thing, operation, checks, .. } = request;
+        if self.mesh.is_current || matches!(operation, Operation::Delta(_)) {
+            return None;
+        }
+        let is_confirmed = self.mesh.is_replica
+            || checks.verdict.is_some_and(|it| it != Verdict::Unanswered)
+            || self.watches.is_confirmed(thing, self.table.uptime);
+        match self.watches.is_current(thing) {
+            true if is_confirmed => None,
+            true if checks.verdict.is_none() && !checks.are_waived => {
+                Some(Rejection::Unchecked(None))
+            }
+            true | false => Some(Rejection::Unreachable),
+        }
+    }
+
+    /// Whether a request reports on an execution that this node has seen running. That is taken also
+    /// with an old copy: it tells the thing nothing, and merges later.
+    fn continues_execution(&self, request: &Request) -> bool {
+        let Operation::Report(id) = &request.operation else { return false };
+        Executions::load(&request.thing, &self.jobs, &self.table).is_ok_and(|all| {
+            all.iter().any(|(job, it)| job.id() == id && it.status == Status::InProgress)
+        })
     }
 
     /// Only a node that would have heard of a job says that it does not exist.
@@ -102,7 +178,10 @@ impl Things {
     ) -> Result<Value, Rejection> {
         let (Request { thing, operation, ticket, .. }, fields) = (request, request.fields()?);
         // Nobody would repeat a Will or a request from before a restart, and its change merges later.
-        if !is_known && (ticket.is_some() || !operation.writes()) {
+        if !is_known
+            && (ticket.is_some() || !operation.writes())
+            && !self.continues_execution(request)
+        {
             return Err(if self.is_writable { Rejection::Unreachable } else { Rejection::Disk });
         }
         if operation.writes() && !self.is_writable {
@@ -116,7 +195,10 @@ impl Things {
                 return Err(Rejection::Behind);
             }
         }
+        let is_alone = self.mesh.is_replica && self.mesh.peers.is_empty();
+        let are_waived = request.checks.are_waived || is_alone || !is_known;
         let call = Call {
+            checks: Checks { are_waived, ..request.checks },
             table: &mut self.table,
             thing,
             name: "",
@@ -147,31 +229,79 @@ impl Things {
             Operation::Report(id) => {
                 let roles = self.watches.get(thing).map(|it| it.roles()).unwrap_or_default();
                 let job = self.jobs.current().find(|it| it.id() == id && it.was_for(thing, &roles));
-                let job = job.map(|it| (Arc::clone(it), self.table.head.has_ended(it)));
+                let job = job.map(|it| (Arc::clone(it), self.table.head.is_stopped(it)));
                 self.with_jobs(thing, news, |it| {
                     // A node that is cut off may have offered it before it was paused or ended.
-                    job.into_iter().for_each(|(job, has_ended)| it.offer(&job, has_ended));
+                    job.into_iter().for_each(|(job, is_stopped)| it.offer(&job, is_stopped));
                     it.report(id, &fields)
                 })?
+            }
+            Operation::Cancel { job, is_forced } => {
+                let job = self.job_of(thing, job)?;
+                self.with_jobs(thing, news, |it| it.cancel(&job, *is_forced))?
+            }
+            Operation::Retry(id) => {
+                let job = self.job_of(thing, id)?;
+                // The retry lowers the failure rate, which must not resume the job.
+                if self.mesh.is_replica && self.table.head.is_stopped(&job) {
+                    self.table.head.stopped.insert(job.stop.firm.clone());
+                }
+                self.with_jobs(thing, news, |it| it.retry(id))?
             }
             Operation::Summary => Ok(self.summary(thing)?),
             Operation::Unknown => Err(Rejection::Topic),
         }
     }
 
-    fn review(&mut self, thing: &str) -> Result<(), StoreError> {
-        let watch = self.watches.get_mut(thing).filter(|it| it.has_client());
-        if watch.is_some_and(|it| !std::mem::replace(&mut it.is_reviewed, true)) {
-            let mut news = Vec::new();
-            self.with_jobs(thing, &mut news, |_| ())?;
+    fn job_of(&self, thing: &str, id: &str) -> Result<Arc<Job>, Rejection> {
+        let job = self.jobs.current().find(|it| it.id() == id && it.may_be_for(thing));
+        job.cloned().ok_or(Rejection::NoExecution)
+    }
+
+    fn review(&mut self, thing: &str, now: Millis) -> Result<(), StoreError> {
+        self.review_jobs(thing, now)?;
+        let Some(watch) = self.watches.get_mut(thing) else { return Ok(()) };
+        let (is_current, has_client) =
+            (watch.is_current() || self.mesh.is_current, watch.has_client());
+        let unread = if is_current { watch.telling.take_unread() } else { <_>::default() };
+        for name in unread {
+            let delta = Operation::Delta(name);
+            self.watches
+                .push(Request::new(thing.into(), delta, <_>::default(), self.table.now), now);
+        }
+        // On sound links the time of a copy is stored only along with other changes.
+        let is_worth_a_write = || match self.table.has_copy(thing) {
+            true => Ok(self.mesh.is_unheard || !self.table.changed.is_empty()),
+            false => self.table.keys_of(thing).map(|it| !it.is_empty()),
+        };
+        if !self.mesh.is_replica && (is_current || has_client) && is_worth_a_write()? {
+            copies::refresh(thing, &mut self.table);
+        }
+        Ok(())
+    }
+
+    /// Offers a connected thing its jobs, and tells it of them again if that is due.
+    fn review_jobs(&mut self, thing: &str, now: Millis) -> Result<(), StoreError> {
+        let may_tell = !self.jobs.all.values().any(|it| self.is_held(it));
+        let Some(watch) = self.watches.get_mut(thing).filter(|it| it.has_client()) else {
+            return Ok(());
+        };
+        let timer = watch.telling.arm(!self.jobs.all.is_empty(), now);
+        let is_due = may_tell && watch.telling.take_due(now);
+        if !std::mem::replace(&mut watch.is_reviewed, true) || is_due {
+            let (mut telling, mut news) = (std::mem::take(&mut watch.telling), Vec::new());
+            let outcome = self.with_jobs(thing, &mut news, |all| {
+                if telling.note_withheld(all.withheld()) || is_due && all.has_pending() {
+                    all.notify_again();
+                }
+            });
+            if let Some(watch) = self.watches.get_mut(thing) {
+                watch.telling = telling;
+            }
+            outcome?;
             self.publish(news, None);
         }
-        if !self.mesh.is_replica
-            && !self.table.has_copy(thing)
-            && !self.table.keys_of(thing)?.is_empty()
-        {
-            self.table.set([COPIES, thing.as_bytes()].concat(), &());
-        }
+        timer.into_iter().for_each(|at| self.watches.wake_at(thing, at));
         Ok(())
     }
 
@@ -181,8 +311,10 @@ impl Things {
         news: &mut Vec<(String, Value)>,
         call: impl FnOnce(&mut Executions<'_>) -> T,
     ) -> Result<T, StoreError> {
-        let roles = self.watches.get(thing).map(|it| it.roles()).unwrap_or_default();
+        let roles = self.watches.get(thing).filter(|it| it.has_client()).map(|it| it.roles());
         let mut all = Executions::load(thing, &self.jobs, &self.table)?;
+        roles.iter().for_each(|it| all.require_roles(it));
+        let roles = roles.unwrap_or_default();
         all.review(&self.jobs, &self.table, |job| job.is_for(thing, &roles) && !self.is_held(job));
         let result = call(&mut all);
         if self.is_writable {
@@ -195,7 +327,9 @@ impl Things {
     fn is_held(&self, job: &Job) -> bool {
         self.mesh.members.has_outdated_jobs
             || self.mesh.is_unheard
-                && self.table.head.tallies.get(&job.key).is_some_and(|it| job.fails_too_often(it))
+                && !job.spec.is_canceled
+                && !self.table.head.is_stopped(job)
+                && stops::by_counts(job, &self.table).is_some()
     }
 
     fn summary(&self, thing: &str) -> Result<Value, StoreError> {
@@ -207,9 +341,7 @@ impl Things {
             );
         }
         let all = Executions::load(thing, &self.jobs, &self.table)?;
-        let rows = all.iter().map(|(job, it)| {
-            ExecutionRow::of((job, self.table.head.has_ended(job)), thing.into(), it.clone())
-        });
+        let rows = all.iter().map(|(job, it)| ExecutionRow::of(job, thing.into(), it.clone()));
         Ok(json!(Summary { shadows, executions: rows.collect() }))
     }
 }

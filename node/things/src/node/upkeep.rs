@@ -1,4 +1,4 @@
-//! Work that no request causes: failure rates, timeouts, deleted jobs and a unit's cache.
+//! Work that no request causes: timeouts, deleted jobs and a unit's cache.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use verge_model::Millis;
 use verge_storage::key::KeyRange;
 use verge_storage::{Family, StoreError};
 
-use super::Things;
+use super::{Things, absent, copies, stops};
 use crate::Status;
 use crate::jobs::requests::Executions;
-use crate::table::{COPIES, DEADLINES, DOCUMENTS, Key, decode, number_in};
+use crate::table::{COPIES, DEADLINES, DOCUMENTS, Key, Row, decode, number_in};
 
 pub(super) const PERIOD: Duration = Duration::from_secs(1);
 /// Rows of each task in one step.
@@ -21,6 +21,9 @@ const UPTIME_STORED_EVERY: u64 = 10_000;
 pub(super) struct Upkeep {
     documents_max: u64,
     due: Millis,
+    tidy_due: Millis,
+    /// An uptime.
+    copies_due: u64,
     /// Where the search for documents to evict goes on.
     evicting: Option<KeyRange>,
     /// The deleted job whose executions are being removed, and the rest of them.
@@ -29,13 +32,16 @@ pub(super) struct Upkeep {
 
 impl Upkeep {
     pub(super) fn new(documents_max: u64) -> Self {
-        Self { documents_max, due: Millis(0), evicting: None, removing: None }
+        let (due, tidy_due) = (Millis(0), Millis(0));
+        Self { documents_max, due, tidy_due, copies_due: 0, evicting: None, removing: None }
     }
 }
 
 impl Things {
     pub(super) fn keep_up(&mut self, now: Millis) -> Result<(), StoreError> {
-        self.stop_failing_jobs();
+        if self.stops.review((&self.jobs, &self.mesh), &mut self.table, now)? {
+            self.watches.review_all();
+        }
         self.remove_deleted()?;
         // The deadlines are read from the store, so they must not have changed in this step.
         if self.upkeep.due <= now && self.table.changed.is_empty() {
@@ -45,20 +51,20 @@ impl Things {
         Ok(())
     }
 
-    fn stop_failing_jobs(&mut self) {
-        let head = &mut self.table.head;
-        head.stopped.retain(|it| !self.jobs.deleted.contains(it));
-        for job in self.jobs.all.values().filter(|it| it.spec.stop_percent.is_some()) {
-            let fails = self.mesh.is_current
-                && head.tallies.get(&job.key).is_some_and(|it| job.fails_too_often(it));
-            let mut told =
-                self.mesh.homes.iter().filter_map(|it| self.mesh.peers.get(it)?.hello.as_ref());
-            if !head.has_ended(job) && (fails || told.any(|it| it.stopped.contains(&job.key))) {
-                tracing::warn!(
-                    job = job.id(),
-                    "a job has stopped because too many executions failed"
-                );
-                head.stopped.insert(job.key.clone());
+    /// Needs no write, so it also runs while the disk is full.
+    pub(super) fn forget_expired(&mut self, now: Millis) {
+        let uptime = self.table.uptime;
+        if self.upkeep.tidy_due <= now {
+            self.upkeep.tidy_due = now + PERIOD;
+            self.rounds.forget_expired(now);
+            let peers = &self.mesh.peers;
+            self.absent.review(|node| peers.get(&node).is_some_and(|it| it.is_caught_up), uptime);
+        }
+        if self.upkeep.copies_due <= uptime {
+            self.upkeep.copies_due = uptime + copies::REFRESH;
+            self.watches.copies.forget_expired(uptime);
+            self.mesh.peers.values_mut().for_each(|it| it.forget_lent(uptime));
+            if !self.mesh.is_replica && self.mesh.is_unheard {
                 self.watches.review_all();
             }
         }
@@ -83,6 +89,7 @@ impl Things {
         let page = self.table.store.scan(Family::Meta, &range, ROWS_MAX)?;
         if page.rows.is_empty() && range == Key::executions_of(&job) {
             self.table.head.tallies.remove(&job);
+            self.table.unset(stops::baseline_key(&job));
         }
         for key in page.rows.iter().filter_map(|it| Key::parse(&it.0)) {
             let row = self.table.sound_row(&key)?;
@@ -115,14 +122,26 @@ impl Things {
         rows.retain(|it| number_in(&it.0) <= self.table.uptime);
         for (entry, value) in &rows {
             self.table.unset(entry.to_vec());
-            if let Ok(Key::Execution { job, thing }) = decode(entry, value) {
-                let is_forced = self.jobs.all.get(&job).is_some_and(|it| it.spec.is_forced);
-                self.change_jobs(&thing, |it| {
-                    it.end(&job, if is_forced { Status::Canceled } else { Status::TimedOut })
-                })?;
+            let Ok(key) = decode(entry, value) else { continue };
+            let Key::Execution { job, thing } = &key else { continue };
+            let is_forced = self.jobs.all.get(job).is_some_and(|it| it.spec.is_forced);
+            let row = self.table.sound_row(&key)?;
+            match row.filter(|row| !is_forced && self.may_have_result_elsewhere(thing, row)) {
+                Some(row) => self.table.postpone(&key, row, self.table.uptime + absent::GRACE),
+                None => self.change_jobs(thing, |it| {
+                    it.end(job, if is_forced { Status::Canceled } else { Status::TimedOut })
+                })?,
             }
         }
         Ok(rows.len() == ROWS_MAX)
+    }
+
+    /// An execution that came from another replica is that one's to time out, since it knows the units.
+    fn may_have_result_elsewhere(&self, thing: &str, row: &Row) -> bool {
+        let replicas = || self.mesh.homes.iter().filter_map(|it| self.mesh.peers.get(it)?.run());
+        let is_here = || self.watches.get(thing).is_some() || self.mesh.is_watched(thing);
+        row.from.is_some_and(|run| self.absent.has_run(run) || replicas().any(|it| it == run))
+            || self.absent.has_thing(thing) && !is_here()
     }
 
     pub(super) fn change_jobs(

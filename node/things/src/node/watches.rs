@@ -1,16 +1,20 @@
 //! The things that have a client or a request here, and whether their documents are complete.
 //!
 //! Requests wait for a replica's copy. If none answers, all linked nodes are asked, since the vehicle
-//! has just come from one of them. Silence never means that a thing has no documents.
+//! has just come from one of them. Silence never means that a thing has no documents, and a cached copy
+//! counts only if it [can be current](super::copies).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use verge_model::{Millis, NodeKey};
 
+use super::copies::Copies;
 use super::mesh::Mesh;
+use super::telling::Telling;
 use crate::frame::Coverage;
 use crate::peer::Queue;
+use crate::request::Verdict;
 use crate::shadow::deleted::Listing;
 use crate::table::Table;
 use crate::{Operation, Request};
@@ -25,6 +29,8 @@ const REQUEST_WAIT: Duration = Duration::from_secs(3);
 const ROUTE_MILLIS: u64 = 5_000;
 /// The part of a fetch that is not the link's.
 const DISK_MILLIS: u64 = 10;
+/// For so long after a replica's answer, a shadow that is not here does not exist.
+const CONFIRMED_MILLIS: u64 = 1_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Watches {
@@ -35,6 +41,8 @@ pub(super) struct Watches {
     wants_review: bool,
     turns: u8,
     timers: BTreeSet<(Millis, String)>,
+    pub(super) copies: Copies,
+    last_check: u64,
 }
 
 #[derive(Debug, Default)]
@@ -54,6 +62,14 @@ pub(super) struct Watch {
     fetch_millis: u64,
     /// Its jobs have been offered since anything changed that they depend on.
     pub(super) is_reviewed: bool,
+    pub(super) telling: Telling,
+    /// A client has come, and may have made changes elsewhere that this replica lacks.
+    pub(super) has_new_client: bool,
+    has_had_client: bool,
+    /// The number of the [round](super::rounds) that everything waits for.
+    check: Option<u64>,
+    /// The uptime at which a replica last vouched for the documents.
+    confirmed_at: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -83,14 +99,48 @@ impl Watches {
 
     /// Whether a replica that has caught up has answered for a thing.
     pub(super) fn is_current(&self, thing: &str) -> bool {
-        self.get(thing)
-            .is_some_and(|it| it.asked.iter().any(|(_, answer)| *answer == Some(Coverage::Current)))
+        self.get(thing).is_some_and(Watch::is_current)
+    }
+
+    /// Whether it has done so just now.
+    pub(super) fn is_confirmed(&self, thing: &str, uptime: u64) -> bool {
+        let at = self.get(thing).and_then(|it| it.confirmed_at);
+        at.is_some_and(|at| uptime <= at + CONFIRMED_MILLIS)
+    }
+
+    /// Holds a thing, and the request that needs it, until the check with the returned number ends.
+    pub(super) fn begin_check(&mut self, thing: &str, request: Option<Request>) -> u64 {
+        self.last_check += 1;
+        let watch = self.all.entry(thing.into()).or_default();
+        watch.check = Some(self.last_check);
+        request.into_iter().for_each(|it| watch.requests.push_front(it));
+        self.last_check
+    }
+
+    pub(super) fn end_check(&mut self, thing: &str, number: u64, verdict: Verdict, uptime: u64) {
+        let Some(watch) = self.all.get_mut(thing).filter(|it| it.check == Some(number)) else {
+            return;
+        };
+        watch.check = None;
+        if verdict != Verdict::Unanswered {
+            watch.confirmed_at = Some(uptime);
+        }
+        // A failed commit may have put earlier requests before it.
+        if let Some(request) = watch.requests.iter_mut().find(|it| it.checks.is_waiting) {
+            (request.checks.is_waiting, request.checks.verdict) = (false, Some(verdict));
+        }
+        self.due.push(thing.into());
+    }
+
+    pub(super) fn wake_at(&mut self, thing: &str, at: Millis) {
+        self.timers.insert((at, thing.into()));
     }
 
     pub(super) fn set_client(&mut self, thing: &str, client: u64, roles: Option<Vec<String>>) {
         let watch = self.touch(thing);
         if watch.clients.extract_if(.., |it| it.0 == client).count() == 0 && roles.is_some() {
-            watch.fetch = Fetch::Wanted;
+            (watch.fetch, watch.has_new_client, watch.has_had_client) = (Fetch::Wanted, true, true);
+            watch.telling.doubt();
         }
         watch.clients.extend(roles.map(|it| (client, it)));
         watch.is_reviewed = false;
@@ -119,9 +169,20 @@ impl Watches {
         self.review_all();
     }
 
-    pub(super) fn handle_answer(&mut self, thing: &str, peer: NodeKey, coverage: Coverage) {
-        let asked =
-            self.all.get_mut(thing).and_then(|it| it.asked.iter_mut().find(|it| it.0 == peer));
+    pub(super) fn handle_answer(
+        &mut self,
+        thing: &str,
+        (peer, coverage): (NodeKey, Coverage),
+        uptime: u64,
+    ) {
+        let Some(watch) = self.all.get_mut(thing) else { return };
+        if coverage == Coverage::Current {
+            if !watch.is_current() && watch.fetch == Fetch::Done {
+                watch.telling.doubt();
+            }
+            watch.confirmed_at = Some(uptime);
+        }
+        let asked = watch.asked.iter_mut().find(|it| it.0 == peer);
         asked.into_iter().for_each(|it| it.1 = Some(coverage));
         self.review(thing);
     }
@@ -140,11 +201,14 @@ impl Watches {
         self.review_all();
     }
 
-    pub(super) fn close_if_unused(&mut self, thing: &str, mesh: &mut Mesh) {
+    pub(super) fn close_if_unused(&mut self, thing: &str, mesh: &mut Mesh, uptime: u64) {
         let is_unused = self.get(thing).is_some_and(Watch::is_unused);
-        for (key, _) in
-            is_unused.then(|| self.all.remove(thing)).flatten().into_iter().flat_map(|it| it.asked)
-        {
+        let Some(watch) = is_unused.then(|| self.all.remove(thing)).flatten() else { return };
+        // Requests alone do not keep a copy young behind a cut: its vehicle may be elsewhere.
+        if !mesh.is_replica && watch.is_known && (watch.has_had_client || watch.is_current()) {
+            self.copies.note_left(thing, uptime);
+        }
+        for (key, _) in watch.asked {
             mesh.peers.entry(key).and_modify(|it| _ = it.asks.insert(thing.into(), false));
         }
     }
@@ -187,7 +251,10 @@ impl Watches {
         let Some(watch) = self.all.get_mut(thing).filter(|it| !it.is_unused()) else {
             return (false, None);
         };
-        let is_waiting = watch.fetch(thing, mesh, table, now);
+        let is_waiting = watch.fetch(thing, (mesh, &self.copies), table, now);
+        if watch.check.is_some() {
+            return (false, None);
+        }
         let is_ready = watch.fetch == Fetch::Done;
         let request =
             watch.requests.pop_front_if(|it| !is_waiting || it.queued_at + REQUEST_WAIT <= now);
@@ -230,6 +297,14 @@ impl Watch {
         self.has_client() && self.fetch == Fetch::Done
     }
 
+    pub(super) fn is_current(&self) -> bool {
+        self.asked.iter().any(|(_, answer)| *answer == Some(Coverage::Current))
+    }
+
+    pub(super) fn is_checking(&self) -> bool {
+        self.check.is_some()
+    }
+
     pub(super) fn awaits(&self, peer: NodeKey) -> bool {
         self.asked.contains(&(peer, None))
     }
@@ -253,7 +328,13 @@ impl Watch {
     }
 
     /// Returns whether an answer is still worth waiting for.
-    fn fetch(&mut self, thing: &str, mesh: &mut Mesh, table: &Table, now: Millis) -> bool {
+    fn fetch(
+        &mut self,
+        thing: &str,
+        (mesh, copies): (&mut Mesh, &Copies),
+        table: &Table,
+        now: Millis,
+    ) -> bool {
         let is_new = self.fetch == Fetch::Wanted;
         if is_new {
             self.fetch = Fetch::Since(now);
@@ -280,7 +361,8 @@ impl Watch {
             self.ask(thing, mesh, |_| true);
         }
         let is_open = mesh.is_settling || self.asked.iter().any(|it| it.1.is_none());
-        let has_copy = || mesh.is_replica && table.head.is_filled || table.has_copy(thing);
+        let has_copy =
+            || mesh.is_replica && table.head.is_filled || copies.can_be_current(thing, table);
         self.is_known = self.is_known || best >= Some(Coverage::Cached) || has_copy();
         if best == Some(Coverage::Current)
             || self.is_known && (!is_open || since + FETCH_WAIT <= now)

@@ -34,6 +34,11 @@ impl Shadow {
         self.updated > self.root.stamp()
     }
 
+    /// A number that grows with each update and deletion. A deletion keeps the version.
+    pub(crate) fn position(&self) -> u64 {
+        2 * u64::from(self.version) + u64::from(!self.exists())
+    }
+
     /// Whether no update has produced this version.
     pub(crate) fn is_merged(&self) -> bool {
         self.merged == self.version

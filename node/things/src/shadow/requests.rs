@@ -1,12 +1,16 @@
 //! Reads, updates and deletes a shadow.
 
+use std::cmp::Ordering;
+
 use serde_json::{Map, Value, json};
 use verge_model::{NodeKey, UnixMillis};
 
 use super::deleted::{self, DELETED_MAX, FORGET_AT};
 use super::tree::DEPTH_MAX;
 use super::{Shadow, delta, documents, metadata};
+use crate::frame::Claim;
 use crate::request::Rejection::{self, Invalid};
+use crate::request::{Checks, Verdict};
 use crate::table::{Document, Key, Table};
 use crate::topic::{is_name, of_shadow, split};
 
@@ -27,6 +31,7 @@ pub(crate) struct Call<'a> {
     pub(crate) at: UnixMillis,
     /// How far other nodes have stored this one's feed.
     pub(crate) passed_on: u64,
+    pub(crate) checks: Checks,
 }
 
 impl Call<'_> {
@@ -49,7 +54,7 @@ impl Call<'_> {
         let state = if given.is_null() { &cleared } else { given };
         check_state(state)?;
         let before = self.stored()?;
-        check_version(fields, &before)?;
+        self.check_version(fields, &before)?;
         let mut after = before.clone();
         after.update(state, self.node, self.at);
         let current = after.document();
@@ -61,6 +66,7 @@ impl Call<'_> {
         if !before.exists() && !self.name.is_empty() {
             self.check_room(before.version == 0)?;
         }
+        self.claim(fields, &before)?;
         let answer = json!({"state": given, "metadata": metadata(given, self.at.0 / 1_000), "version": after.version});
         self.table.change(&self.key(), Document::Shadow(after))?;
         let topic = |rest| of_shadow(self.thing, self.name, rest);
@@ -71,11 +77,39 @@ impl Call<'_> {
 
     pub(crate) fn delete(&mut self, fields: &Map<String, Value>) -> Result<Value, Rejection> {
         let mut shadow = self.existing()?;
-        check_version(fields, &shadow)?;
+        self.check_version(fields, &shadow)?;
+        self.claim(fields, &shadow)?;
         shadow.delete(self.node, self.at);
         let answer = json!({"version": shadow.version});
         self.table.change(&self.key(), Document::Shadow(shadow))?;
         Ok(answer)
+    }
+
+    fn check_version(&self, fields: &Map<String, Value>, shadow: &Shadow) -> Result<(), Rejection> {
+        let Some(given) = fields.get("version") else { return Ok(()) };
+        let may_ask = !self.checks.are_waived && self.checks.verdict.is_none();
+        match given.as_u64().ok_or(Invalid("Invalid version"))?.cmp(&shadow.version.into()) {
+            Ordering::Equal => Ok(()),
+            // The client has read it at a node that is ahead of this one.
+            Ordering::Greater if may_ask => Err(Rejection::Unchecked(None)),
+            Ordering::Greater | Ordering::Less => Err(Rejection::Version(None)),
+        }
+    }
+
+    /// Of the requests with one `version`, at any nodes, only the first may change the shadow.
+    fn claim(&self, fields: &Map<String, Value>, shadow: &Shadow) -> Result<(), Rejection> {
+        let (Checks { are_waived, verdict, claimed, .. }, position) =
+            (self.checks, shadow.position());
+        match verdict {
+            _ if are_waived || !fields.contains_key("version") => Ok(()),
+            Some(Verdict::Unanswered) => Ok(()),
+            Some(Verdict::Confirmed) if claimed == Some(position) => Ok(()),
+            Some(Verdict::Denied) => Err(Rejection::Version(None)),
+            Some(Verdict::Confirmed) | None => {
+                let claim = Claim { name: self.name.into(), position, by: self.node };
+                Err(Rejection::Unchecked(Some(claim)))
+            }
+        }
     }
 
     fn key(&self) -> Key {
@@ -109,16 +143,6 @@ impl Call<'_> {
             return Err(Invalid("The thing has too many named shadows"));
         }
         if is_new_name && named.len() >= NAMES_MAX { Err(Rejection::Deletions) } else { Ok(()) }
-    }
-}
-
-fn check_version(fields: &Map<String, Value>, shadow: &Shadow) -> Result<(), Rejection> {
-    match fields.get("version").map(Value::as_u64) {
-        Some(None) => Err(Invalid("Invalid version")),
-        Some(Some(version)) if version != u64::from(shadow.version) => {
-            Err(Rejection::Version(None))
-        }
-        Some(Some(_)) | None => Ok(()),
     }
 }
 

@@ -27,29 +27,6 @@ fn a_job_is_offered_once_and_again_after_its_id_is_reused() {
 }
 
 #[test]
-fn failures_and_timeouts_at_different_units_stop_a_job_for_good() {
-    let mut mesh = Mesh::new(1, 2);
-    mesh.issue(
-        "j/1",
-        Some(Spec { stop_percent: Some(100), timeout_minutes: Some(1), ..Spec::default() }),
-    );
-    [(1, "a"), (2, "b"), (1, "c")].into_iter().for_each(|(node, thing)| mesh.connect(node, thing));
-    mesh.ask(1, "a/jobs/j/update", json!({"status": "FAILED"}));
-    mesh.ask(2, "b/jobs/start-next", "");
-    mesh.split(&[2]);
-    mesh.ask(2, "b/jobs/j/update", json!({"status": "SUCCEEDED"}));
-    mesh.wait(59_000);
-    assert_eq!([Status::TimedOut, Status::Queued].map(|it| mesh.count(it)), [0, 1]);
-    mesh.wait(2_000);
-    assert_eq!([Status::TimedOut, Status::Canceled].map(|it| mesh.count(it)), [1, 1]);
-    assert_eq!(mesh.ask(1, "c/jobs/start-next", "").get("execution"), None);
-    mesh.split(&[]);
-    assert_eq!([Status::TimedOut, Status::Succeeded].map(|it| mesh.count(it)), [0, 1]);
-    mesh.restart(2, true);
-    assert_eq!(mesh.nodes[2].things.overview().jobs[0].status(), "STOPPED");
-}
-
-#[test]
 fn a_new_percentage_undoes_no_cancellation_or_deletion() {
     let mut mesh = Mesh::new(0, 1);
     mesh.set("a/1/cancel", Some(Amendment::Cancel));
@@ -86,8 +63,8 @@ fn a_timer_that_was_extended_behind_a_cut_runs_on() {
     mesh.split(&[1]);
     mesh.ask(1, "car/jobs/j/update", json!({"status": "IN_PROGRESS", "stepTimeoutInMinutes": 60}));
     mesh.wait(62_000);
-    assert_eq!(mesh.count(Status::TimedOut), 1);
     mesh.split(&[]);
+    mesh.wait(180_000);
     assert_eq!(mesh.count(Status::InProgress), 1);
 }
 

@@ -1,6 +1,8 @@
 //! Nodes with stores in memory, whose links can be cut and whose processes can pause or restart.
 
+mod currency;
 mod jobs;
+mod rollouts;
 mod shadows;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -10,7 +12,7 @@ use serde_json::{Value, json};
 use verge_model::{Millis, NodeId, NodeKey, Now, UnixMillis};
 use verge_storage::{Batch, MemoryStore, Store as _};
 
-use crate::{Amendment, Members, Output, Request, Spec, Status, Things};
+use crate::{Amendment, Members, Operation, Output, Request, Spec, Status, Things};
 
 struct Node {
     key: NodeKey,
@@ -19,6 +21,9 @@ struct Node {
     inbox: VecDeque<(NodeKey, Vec<u8>)>,
     is_paused: bool,
     fails: bool,
+    /// How long its frames take, and those that are on their way.
+    delay: u64,
+    sent: VecDeque<(u64, NodeKey, Vec<u8>)>,
 }
 
 /// The first `regionals` nodes are regional.
@@ -54,7 +59,8 @@ impl Mesh {
         let store = store.unwrap_or_else(|| MemoryStore::new(&id, 0).into());
         let mut things = Things::open(store.clone(), id.key().0 ^ self.now, 4).expect("it opens");
         self.settings.iter().for_each(|it| things.apply_setting(&it.0, it.1.as_deref()));
-        Node { key: id.key(), store, things, inbox: <_>::default(), is_paused: false, fails: false }
+        let (inbox, sent) = <_>::default();
+        Node { key: id.key(), store, things, inbox, is_paused: false, fails: false, delay: 0, sent }
     }
 
     /// Restarts a node, which stays cut off.
@@ -109,7 +115,9 @@ impl Mesh {
                 node.things.step(now, false);
                 while let Some(output) = node.things.poll_output() {
                     match output {
-                        Output::Send(to, frame) => frames.push((to, (node.key, frame))),
+                        Output::Send(to, frame) => {
+                            node.sent.push_back((self.now + node.delay, to, frame))
+                        }
                         Output::Commit(it) if node.fails && !it.batch.is_empty() => {
                             node.things.handle_commit(false, now.mono)
                         }
@@ -128,6 +136,9 @@ impl Mesh {
                             node.things.handle_commit(true, now.mono);
                         }
                     }
+                }
+                while let Some((_, to, frame)) = node.sent.pop_front_if(|it| it.0 <= self.now) {
+                    frames.push((to, (node.key, frame)));
                 }
             }
             for (to, frame) in frames {
@@ -151,8 +162,19 @@ impl Mesh {
     }
 
     fn ask(&mut self, node: usize, topic: &str, payload: impl ToString) -> Value {
-        let request = Request { ticket: Some(1), ..self.request(topic, payload) };
-        self.nodes[node].things.request(request, Millis(self.now));
+        self.answer_to(node, self.request(topic, payload))
+    }
+
+    /// A request of the operator.
+    fn operate(&mut self, node: usize, thing: &str, operation: Operation) -> Value {
+        self.answer_to(
+            node,
+            Request::new(thing.into(), operation, <_>::default(), self.time().wall),
+        )
+    }
+
+    fn answer_to(&mut self, node: usize, request: Request) -> Value {
+        self.nodes[node].things.request(Request { ticket: Some(1), ..request }, Millis(self.now));
         let answer = (0..32).find_map(|_| {
             self.wait(100);
             self.answer.take()
@@ -186,6 +208,11 @@ impl Mesh {
 
     fn connect(&mut self, node: usize, thing: &str) {
         self.nodes[node].things.set_client(thing, 1, Some(vec!["bus".into()]));
+        self.wait(100);
+    }
+
+    fn leave(&mut self, node: usize, thing: &str) {
+        self.nodes[node].things.set_client(thing, 1, None);
         self.wait(100);
     }
 

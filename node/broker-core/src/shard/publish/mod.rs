@@ -173,6 +173,17 @@ impl Shard {
         }
         let mut named = None;
         if self.is_named_otherwise(via.conn, publish) {
+            if !self.workers.is_empty()
+                && super::workers::extend_time(
+                    &mut self.workers,
+                    via.conn,
+                    publish.topic.as_str(),
+                    now.mono,
+                )
+            {
+                let outcome = (ReasonCode::Success, None);
+                return self.answer_publish(via, no, publish, <_>::default(), outcome, now);
+            }
             let topic = self.rewritten_topic(via.conn, publish.topic.to_name());
             match Named::parse(topic, &self.shared, now) {
                 Some(Named { topic, delay: None }) => {

@@ -58,7 +58,7 @@ struct Worker {
     queue: Arc<Declared>,
     /// Unacknowledged messages, and whether each may be retried after a refusal.
     sent: VecDeque<(PacketId, Lease, bool)>,
-    /// Since when the first of them is the first.
+    /// Since when the first of them is the first, or since its time was extended.
     since: Millis,
 }
 
@@ -142,6 +142,16 @@ pub(super) fn handle_puback(
     shard.note_drained(no, now);
     send::send_offers(shard, conn, now);
     true
+}
+
+/// Takes a worker's PUBLISH to `$queue/NAME/extend`, which starts its `ack_timeout` anew. False for
+/// any other, which is an ordinary message.
+#[cold]
+pub(super) fn extend_time(workers: &mut Workers, conn: ConnId, topic: &str, now: Millis) -> bool {
+    let name = topic.strip_prefix("$queue/").and_then(|it| it.strip_suffix("/extend"));
+    let Some((name, client)) = name.zip(workers.clients.get_mut(&conn)) else { return false };
+    let of_queue = client.workers.values_mut().filter(|it| *it.queue.name == *name);
+    of_queue.map(|worker| worker.since = now).count() > 0
 }
 
 /// A connection has ended, so its messages go back to their queues.

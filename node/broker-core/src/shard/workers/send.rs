@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use verge_model::{Millis, Now};
 use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::packet::publish::OwnedPublishProperties;
 use verge_mqtt_proto::{PacketId, PublishParts, QoS, ReasonCode};
 use verge_queues::{Declared, Failure, Offer, Outcome};
 
@@ -24,6 +25,9 @@ pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(500);
 const RETRY_PERIOD: Duration = Duration::from_millis(10);
 const OFFER_WAIT: Duration = Duration::from_secs(1);
 
+/// The User Property that tells a worker which attempt it makes, from 1.
+const ATTEMPT_PROPERTY: &str = "verge-attempt";
+
 enum Attempt {
     /// With whether the subscription allows a retry after a refusal.
     Sent(PacketId, bool),
@@ -32,11 +36,15 @@ enum Attempt {
 }
 
 pub(in crate::shard) fn take_offer(shard: &mut Shard, offer: Offer, now: Now) {
-    let Offer { queue, worker, lease, message, .. } = offer;
+    let Offer { queue, worker, lease, message, attempt, .. } = offer;
     let conn = shard.workers.conns.get(&worker).copied();
     let client = conn.and_then(|conn| shard.workers.clients.get_mut(&conn));
     let outcome = match (conn.zip(client), message_from_record(message)) {
-        (Some((conn, client)), Ok(message)) => {
+        (Some((conn, client)), Ok(mut message)) => {
+            let mut properties = OwnedPublishProperties::clone(&message.properties);
+            properties.user_properties.retain(|(name, _)| &**name != ATTEMPT_PROPERTY);
+            properties.user_properties.push((ATTEMPT_PROPERTY.into(), attempt.to_string().into()));
+            message.properties = properties.into();
             client.offers.push_back((worker, lease, message.into(), now.mono + OFFER_WAIT));
             return send_offers(shard, conn, now);
         }

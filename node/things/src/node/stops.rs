@@ -1,0 +1,131 @@
+//! Stops jobs that fail too often, and takes over the [stops](crate::jobs::stop) of other nodes.
+//!
+//! Every node stores the stops that it knows, and names them in its `Hello`. A replica that was
+//! restored from a backup therefore gets them back, from the units if it is the only one.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use verge_model::Millis;
+use verge_storage::StoreError;
+
+use super::mesh::Mesh;
+use crate::Job;
+use crate::jobs::Jobs;
+use crate::jobs::stop::{Baseline, Stop, StopNames};
+use crate::peer::Peer;
+use crate::table::{BASELINES, Table};
+
+/// For so long after its start, a replica takes a stop from a unit. Otherwise no unit can stop a job.
+const RECOVERY: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Default)]
+pub(super) struct Stops {
+    recovers_until: Option<Millis>,
+    /// The firm names of the stops that this process has had. Units only repeat those.
+    seen: BTreeSet<String>,
+}
+
+impl Stops {
+    /// Returns whether any job has stopped or goes on.
+    pub(super) fn review(
+        &mut self,
+        (jobs, mesh): (&Jobs, &Mesh),
+        table: &mut Table,
+        now: Millis,
+    ) -> Result<bool, StoreError> {
+        let is_recovering =
+            mesh.is_replica && now < *self.recovers_until.get_or_insert(now + RECOVERY);
+        let is_in_force = |name: &String| {
+            let key = StopNames::key_in(name);
+            let is_of_round = |job: &Job| [&job.stop.firm, &job.stop.provisional].contains(&name);
+            !jobs.deleted.contains(key) && jobs.all.get(key).is_none_or(|it| is_of_round(it))
+        };
+        table.head.stopped.retain(is_in_force);
+        self.seen.retain(is_in_force);
+        let mut has_changed = false;
+        for job in jobs.all.values().filter(|it| it.spec.stop_percent.is_some()) {
+            if mesh.is_current || !mesh.is_replica {
+                keep_baseline(job, table)?;
+            }
+            let was_stopped = table.head.is_stopped(job);
+            if was_stopped && !self.seen.contains(&job.stop.firm) {
+                self.seen.insert(job.stop.firm.clone());
+            }
+            if job.spec.is_canceled || table.head.stopped.contains(&job.stop.firm) {
+                continue;
+            }
+            let is_lost = is_recovering
+                && !self.seen.contains(&job.stop.firm)
+                && mesh.peers.values().any(|it| !it.is_replica && told_by(it, job).is_some());
+            let homes = || mesh.homes.iter().filter_map(|it| told_by(mesh.peers.get(it)?, job));
+            let stop = if is_lost || homes().any(|it| it == Stop::Firm) {
+                Some(Stop::Firm)
+            } else if mesh.is_current {
+                by_counts(job, table)
+            } else if mesh.homes.is_empty() {
+                was_stopped.then_some(Stop::Provisional)
+            } else {
+                homes().next()
+            };
+            table.head.stopped.remove(&job.stop.provisional);
+            table.head.stopped.extend(stop.map(|it| match it {
+                Stop::Firm => job.stop.firm.clone(),
+                Stop::Provisional => job.stop.provisional.clone(),
+            }));
+            match (was_stopped, stop.is_some()) {
+                (false, true) => tracing::warn!(
+                    job = job.id(),
+                    "a job has stopped because too many executions failed"
+                ),
+                (true, false) => tracing::info!(
+                    job = job.id(),
+                    "a job goes on, since late results have lowered its failure rate"
+                ),
+                _ => continue,
+            }
+            has_changed = true;
+        }
+        Ok(has_changed)
+    }
+}
+
+/// What this node's own counts say of a job.
+pub(super) fn by_counts(job: &Job, table: &Table) -> Option<Stop> {
+    let tally = table.head.tallies.get(&job.key)?;
+    let baseline = match job.spec.round {
+        0 => Baseline::default(),
+        round => {
+            table.get(&baseline_key(&job.key)).ok()?.filter(|it: &Baseline| it.round == round)?
+        }
+    };
+    baseline.judge(&job.spec, tally)
+}
+
+pub(super) fn baseline_key(job: &str) -> Vec<u8> {
+    [BASELINES, job.as_bytes()].concat()
+}
+
+/// Each node notes the counts that it has when it learns that a job was resumed.
+fn keep_baseline(job: &Job, table: &mut Table) -> Result<(), StoreError> {
+    if job.spec.round == 0 {
+        return Ok(());
+    }
+    // The entry also has the baseline removed with its job.
+    let tally = *table.head.tallies.entry(job.key.clone()).or_default();
+    let stored = table.get::<Baseline>(&baseline_key(&job.key))?;
+    let wanted = match stored.filter(|it| it.round == job.spec.round) {
+        Some(baseline) => baseline.lowered_to(&tally),
+        None => Baseline::of(job.spec.round, &tally),
+    };
+    if stored != Some(wanted) {
+        table.set(baseline_key(&job.key), &wanted);
+    }
+    Ok(())
+}
+
+fn told_by(peer: &Peer, job: &Job) -> Option<Stop> {
+    let stopped = &peer.hello.as_ref()?.stopped;
+    let firm = stopped.contains(&job.stop.firm).then_some(Stop::Firm);
+    firm.or_else(|| stopped.contains(&job.stop.provisional).then_some(Stop::Provisional))
+}

@@ -1,0 +1,153 @@
+//! Stops, resumptions and retries, and what a thing is told again.
+
+use super::*;
+
+fn status(mesh: &Mesh, node: usize) -> &'static str {
+    mesh.nodes[node].things.overview().jobs[0].status()
+}
+
+fn finish(mesh: &mut Mesh, node: usize, thing: &str, status: &str) -> Value {
+    mesh.ask(node, &format!("{thing}/jobs/j/update"), json!({ "status": status }))
+}
+
+fn is_offered(mesh: &mut Mesh, node: usize, thing: &str) -> bool {
+    mesh.ask(node, &format!("{thing}/jobs/$next/get"), "").get("execution").is_some()
+}
+
+/// The job ids in the `notify-next` messages of a thing since the last call.
+fn told(mesh: &mut Mesh, node: usize, thing: &str) -> Value {
+    let all = mesh.take(node, &format!("{thing}/jobs/notify-next"));
+    all.iter().map(|it| it["execution"]["jobId"].clone()).collect()
+}
+
+/// A regional node, and a unit with the things `a` to `d`, of which the first two have failed.
+fn stopped() -> Mesh {
+    let mut mesh = Mesh::new(1, 1);
+    mesh.issue("j/1", Some(Spec { stop_percent: Some(50), ..Spec::default() }));
+    ["a", "b", "c", "d"].into_iter().for_each(|it| mesh.connect(1, it));
+    mesh.wait(2_000);
+    mesh.published.clear();
+    ["a", "b"].into_iter().for_each(|it| drop(finish(&mut mesh, 1, it, "FAILED")));
+    mesh.wait(100);
+    mesh
+}
+
+#[test]
+fn a_stop_is_a_pause_and_the_next_round_has_its_own_rate() {
+    let mut mesh = stopped();
+    assert_eq!((status(&mesh, 1), mesh.count(Status::Queued)), ("STOPPED", 2));
+    assert_eq!(finish(&mut mesh, 1, "c", "IN_PROGRESS")["code"], "RequestThrottled");
+    assert!(!is_offered(&mut mesh, 1, "c"));
+    mesh.set("j/1/resume", Some(Amendment::Resume(1)));
+    assert_eq!(told(&mut mesh, 1, "c"), json!([null, "j"]));
+    finish(&mut mesh, 1, "c", "FAILED");
+    assert_eq!(status(&mesh, 0), "IN_PROGRESS");
+    finish(&mut mesh, 1, "d", "FAILED");
+    assert_eq!([0, 1].map(|it| status(&mesh, it)), ["STOPPED"; 2]);
+}
+
+#[test]
+fn a_regional_node_that_has_lost_a_stop_gets_it_back_from_a_unit() {
+    let mut mesh = stopped();
+    // The counts alone would not stop it again.
+    ["a", "b"].into_iter().for_each(|it| drop(mesh.operate(0, it, Operation::Retry("j".into()))));
+    mesh.restart(0, false);
+    mesh.split(&[]);
+    assert_eq!((status(&mesh, 0), mesh.count(Status::Failed)), ("STOPPED", 0));
+}
+
+#[test]
+fn no_execution_times_out_while_its_unit_is_cut_off() {
+    for regionals in 1..=3 {
+        let (mut mesh, unit) = (Mesh::new(regionals, 2), regionals);
+        mesh.issue("j/1", Some(Spec { timeout_minutes: Some(1), ..Spec::default() }));
+        for (node, thing) in [(unit, "a"), (unit, "silent"), (unit + 1, "near")] {
+            mesh.connect(node, thing);
+            mesh.ask(node, &format!("{thing}/jobs/start-next"), "");
+        }
+        mesh.split(&[unit]);
+        finish(&mut mesh, unit, "a", "SUCCEEDED");
+        mesh.wait(200_000);
+        assert_eq!(mesh.count(Status::TimedOut), 1);
+        mesh.split(&[]);
+        mesh.wait(125_000);
+        assert_eq!([Status::TimedOut, Status::Succeeded].map(|it| mesh.count(it)), [2, 1]);
+    }
+}
+
+#[test]
+fn a_stop_for_timeouts_ends_when_late_results_overturn_them() {
+    let mut mesh = Mesh::new(2, 2);
+    let spec = Spec { stop_percent: Some(50), timeout_minutes: Some(1), ..Spec::default() };
+    mesh.issue("j/1", Some(spec));
+    for thing in ["a", "b"] {
+        mesh.connect(2, thing);
+        mesh.ask(2, &format!("{thing}/jobs/start-next"), "");
+        mesh.leave(2, thing);
+        mesh.connect(3, thing);
+    }
+    mesh.nodes[3].delay = 70_000;
+    ["a", "b"].into_iter().for_each(|it| drop(finish(&mut mesh, 3, it, "SUCCEEDED")));
+    mesh.wait(62_000);
+    assert_eq!([0, 1, 2].map(|it| status(&mesh, it)), ["STOPPED"; 3]);
+    mesh.wait(10_000);
+    assert_eq!([0, 1, 2, 3].map(|it| status(&mesh, it)), ["IN_PROGRESS"; 4]);
+}
+
+#[test]
+fn one_execution_is_cancelled_and_a_failed_one_is_retried() {
+    let mut mesh = Mesh::new(1, 1);
+    mesh.issue("j/1", Some(Spec::default()));
+    let cancel = |is_forced| Operation::Cancel { job: "j".into(), is_forced };
+    mesh.operate(0, "spared", cancel(false));
+    ["spared", "car"].into_iter().for_each(|it| mesh.connect(1, it));
+    assert!(!is_offered(&mut mesh, 1, "spared"));
+    mesh.ask(1, "car/jobs/start-next", "");
+    for refused in [cancel(false), Operation::Retry("j".into())] {
+        assert_eq!(mesh.operate(0, "car", refused)["code"], "InvalidStateTransition");
+    }
+    finish(&mut mesh, 1, "car", "FAILED");
+    mesh.operate(0, "car", Operation::Retry("j".into()));
+    assert_eq!(told(&mut mesh, 0, "car"), json!(["j"]));
+    let started = mesh.ask(1, "car/jobs/start-next", "")["execution"].take();
+    assert_eq!([&started["executionNumber"], &started["versionNumber"]], [2, 2]);
+    mesh.ask(
+        1,
+        "car/jobs/j/update",
+        json!({"status": "SUCCEEDED", "expectedVersion": 2, "executionNumber": 2}),
+    );
+    let counts = [Status::Canceled, Status::Failed, Status::Succeeded].map(|it| mesh.count(it));
+    assert_eq!(counts, [1, 0, 1]);
+}
+
+#[test]
+fn a_thing_is_told_again_after_it_connects_unless_it_asks_and_after_a_cut() {
+    let mut mesh = Mesh::new(1, 2);
+    mesh.issue("j/1", Some(Spec::default()));
+    mesh.connect(0, "car");
+    mesh.leave(0, "car");
+    for (asks, notifications) in [(false, json!(["j"])), (true, json!([]))] {
+        mesh.connect(1, "car");
+        asks.then(|| is_offered(&mut mesh, 1, "car"));
+        mesh.wait(3_000);
+        assert_eq!(told(&mut mesh, 1, "car"), notifications);
+        mesh.leave(1, "car");
+    }
+    mesh.split(&[2]);
+    mesh.connect(2, "car");
+    assert_eq!(mesh.ask(2, "car/jobs/start-next", "")["code"], "InternalError");
+    mesh.split(&[]);
+    mesh.wait(3_000);
+    assert_eq!(told(&mut mesh, 2, "car"), json!(["j"]));
+}
+
+#[test]
+fn a_queued_execution_is_withheld_while_its_thing_lacks_the_role() {
+    let mut mesh = Mesh::new(1, 0);
+    mesh.issue("j/1", Some(Spec::default()));
+    mesh.connect(0, "car");
+    mesh.nodes[0].things.set_client("car", 1, Some(Vec::new()));
+    assert_eq!(mesh.ask(0, "car/jobs/start-next", "").get("execution"), None);
+    mesh.connect(0, "car");
+    assert_eq!(told(&mut mesh, 0, "car"), json!(["j", null, "j"]));
+}
