@@ -25,6 +25,7 @@ use verge_rules::delivery::Faults;
 use verge_runtime::clock::{instant, wall};
 
 use self::producer::Producer;
+use self::progress::Extent;
 use self::record::Layout;
 use self::topics::{BATCH_OVERHEAD, Topics};
 use crate::sink::{Failure, PROGRESS, Progress, Row, Sink, each};
@@ -50,6 +51,7 @@ struct Kafka {
 struct Session {
     producer: Producer,
     progress: BTreeMap<Vec<u8>, u64>,
+    extent: Extent,
 }
 
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
@@ -106,8 +108,14 @@ impl Kafka {
     }
 
     async fn take_session(&mut self, end: Instant) -> Result<Session, Failure> {
-        if let Some(session) = self.session.take() {
-            return Ok(session);
+        if let Some(mut session) = self.session.take() {
+            let topic = Arc::clone(&self.progress_topic);
+            // Dropping a producer blocks too.
+            let check =
+                move || session.extent.holds(&session.producer, &topic, end).then_some(session);
+            if let Some(session) = blocking(check).await? {
+                return Ok(session);
+            }
         }
         // The steps below would only time out, without naming the cause.
         if partitions(&self.reach().await?, &self.progress_topic).is_none() {
@@ -119,7 +127,8 @@ impl Kafka {
         let connect = move || {
             let mut reader = reader.lock().unwrap_or_else(PoisonError::into_inner);
             let producer = Producer::open(client.clone(), &id, batch_bytes, end)?;
-            Ok(Session { progress: reader.read((client, &topic), &producer, end)?, producer })
+            let progress = reader.read((client, &topic), &producer, end)?;
+            Ok(Session { progress, producer, extent: Extent::default() })
         };
         blocking(connect)
             .await?

@@ -38,7 +38,8 @@ const UNFIT_ENGINE: &str =
     WHERE transactions = 'NO' AND table_schema = COALESCE(?, DATABASE()) AND table_name = ?";
 
 /// The columns of each unique index of a table.
-const UNIQUE_INDEXES: &str = "SELECT GROUP_CONCAT(column_name) FROM information_schema.statistics
+const UNIQUE_INDEXES: &str = "SELECT GROUP_CONCAT(column_name), MIN(extra LIKE '%auto_increment%')
+    FROM information_schema.statistics JOIN information_schema.columns USING (table_schema, table_name, column_name)
     WHERE non_unique = 0 AND table_schema = COALESCE(?, DATABASE()) AND table_name = ? GROUP BY index_name";
 
 struct Mysql {
@@ -245,13 +246,21 @@ async fn require_key(connection: &mut Conn, target: &str, upsert: &Upsert) -> Re
     let names = target.split_once('.').map_or((None, target), |(db, table)| (Some(db), table));
     let sorted = |names: Vec<&str>| BTreeSet::from_iter(names.into_iter().map(str::to_lowercase));
     let wanted = sorted(upsert.key.iter().map(String::as_str).collect());
-    let indexes: Vec<String> = connection.exec(UNIQUE_INDEXES, names).await?;
-    match indexes.iter().any(|it| sorted(it.split(',').collect()) == wanted) {
-        true => Ok(()),
-        false => Err(Failure::Unavailable(format!(
-            "{target} has no unique index on the columns of upsert"
-        ))),
-    }
+    let indexes: Vec<(String, bool)> = connection.exec(UNIQUE_INDEXES, names).await?;
+    let columns = |index: &str| sorted(index.split(',').collect());
+    let can_collide = |(index, is_generated): &&(String, bool)| {
+        !is_generated && !columns(index).is_superset(&wanted)
+    };
+    let cause = match indexes.iter().find(can_collide) {
+        _ if !indexes.iter().any(|(index, _)| columns(index) == wanted) => {
+            "has no unique index on the columns of upsert".to_owned()
+        }
+        Some((other, _)) => format!(
+            "has another unique index, on {other}, by which MySQL would replace a row with another key"
+        ),
+        None => return Ok(()),
+    };
+    Err(Failure::Unavailable(format!("{target} {cause}")))
 }
 
 /// Assignments see those before them, so the order is the last.

@@ -3,6 +3,7 @@
 //! For the sake of poolers, statements are prepared and closed within a transaction, and the end of each
 //! transaction is awaited.
 
+mod scan;
 mod target;
 mod text;
 
@@ -17,6 +18,8 @@ use tokio_postgres::types::Type;
 use verge_config::dataflow::SinkSection;
 use verge_config::internal::AddedSink;
 use verge_connect::postgres::{Connection, Connector, marker};
+use verge_rules::delivery::Faults;
+use verge_runtime::clock::instant;
 
 use self::target::{PreparedCopy, Target, upsert_statement};
 use crate::sink::{
@@ -109,7 +112,12 @@ impl Sink for Postgres {
             target.add(&connection.client, copy, rows).await
         };
         let stored = store.await;
-        self.commit_if(stored).await
+        match self.commit_if(stored).await {
+            Err(Failure::At(first)) if first.are_rejected && first.examined < rows.len() => {
+                Err(Failure::At(self.find_more(rows, first).await?))
+            }
+            outcome => outcome,
+        }
     }
 
     async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure> {
@@ -169,6 +177,17 @@ impl Postgres {
             }
         };
         Ok((self.transaction.insert(open), &self.target))
+    }
+
+    /// All rows that a table rejects for their own content, if `first` is one; otherwise only that.
+    async fn find_more(&mut self, rows: &[Row], first: Faults) -> Result<Faults, Failure> {
+        let Target::Table(table, columns, None) = &self.target else { return Ok(first) };
+        let (table, values) = (table.clone(), columns.table(rows)?);
+        let until = instant() + self.timeout / 4;
+        let (open, _) = self.begin("SAVEPOINT step").await?;
+        let found = scan::scan(&open.connection.client, (&table, &values), until).await;
+        self.end("ROLLBACK").await?;
+        Ok(found.ok().filter(|it| !it.is_empty()).map_or(first, Faults::all))
     }
 
     async fn commit_if<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {

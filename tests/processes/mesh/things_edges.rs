@@ -62,7 +62,8 @@ fn every_documented_maximum_works_by_the_command_line_and_http() {
     let state = file("state", padded((8 << 10) - r#"{"desired":}"#.len()).to_string());
     unit.ctl(["shadows", "update", &thing, "--name", &name, "--desired", &state]);
     let update = |name: u32, bytes: usize| {
-        let pad = "x".repeat(bytes - r#"{"pad":"","state":{}}"#.len());
+        // The test's client sends indented JSON.
+        let pad = "x".repeat(bytes - format!("{:#}", json!({"pad": "", "state": {}})).len());
         unit.send(
             "POST",
             &format!("/things/{thing}/shadow?name={name}"),

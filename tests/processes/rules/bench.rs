@@ -11,11 +11,12 @@ use verge_mqtt_proto::QoS;
 use super::contract::publish_during;
 use super::failover::{holder, started, writes};
 use super::{configured, connected, kafka, rule};
-use crate::node::Node;
+use crate::client::Client;
+use crate::node::{Node, linked};
 use crate::programs::{self, output_of};
 use crate::servers::{PASSWORD, Server};
 use crate::site::Site;
-use crate::time::{millis, now, pause};
+use crate::time::{millis, now, pause, until};
 
 const ROWS: u64 = 500_000;
 
@@ -155,6 +156,64 @@ fn cpu_of_a_row() {
     ratios.sort_by(f64::total_cmp);
     if let Some(median) = ratios.get(ratios.len() / 2) {
         println!("rows per CPU second: median ratio {median:.2}");
+    }
+}
+
+/// Vehicles that move between two units, and report at each.
+struct Road {
+    units: [Node; 2],
+    cars: Vec<Client>,
+    cloud: Node,
+    _site: Site,
+}
+
+impl Road {
+    fn start(programs: &Path) -> Self {
+        let site = Site::new();
+        let toml = rule("r", "SELECT clientid FROM 'up'", "{ type = 'sink', name = 'out' }");
+        let unit = |name, join: &[&Node]| {
+            configured(&site, site.mesh_node(name, "rsu", join), &toml).built_in(programs).started()
+        };
+        let first = unit("a", &[]);
+        let units = [unit("b", &[&first]), first];
+        let sink = "[[sinks]]\nname = 'out'\ntype = 'delta'\ntable = 't'\nlinger = '1s'";
+        let cloud =
+            configured(&site, site.cloud("cloud", &[&units[0]]), sink).built_in(programs).started();
+        linked(&[&units[0], &units[1]]);
+        let cars = (0..500).map(|no| Client::v5(&format!("car-{no}"))).collect();
+        Self { units, cars, cloud, _site: site }
+    }
+
+    /// The ticks of both units, and the seconds until all reports were acknowledged.
+    fn run_round(&mut self, round: usize) -> [f64; 2] {
+        let ticks = |units: &[Node]| units.iter().map(Node::ticks).sum::<u64>();
+        let (before, began) = (ticks(&self.units), now());
+        for car in &mut self.cars {
+            car.connect(self.units[round % 2].mqtt);
+            car.publish("up", "{}", QoS::AtLeastOnce);
+            car.settle();
+            car.disconnect();
+        }
+        let (waited, rows) = (now() - began, ((round + 1) * self.cars.len()) as u64);
+        until("the rows are written", || self.cloud.metric("verge_sink_rows_total", "") == rows);
+        [(ticks(&self.units) - before) as f64, waited.as_secs_f64()]
+    }
+}
+
+#[test]
+#[ignore = "benchmark: make bench-sinks"]
+fn a_handover_with_rows_beside_the_baseline() {
+    let Some(baseline) = std::env::var_os("VERGE_BASELINE_DIR") else {
+        return println!("a handover with rows: set VERGE_BASELINE_DIR");
+    };
+    let mut roads = [this_build(), baseline.into()].map(|it| Road::start(&it));
+    // The first round makes the sessions.
+    let rounds = Vec::from_iter((0..10).map(|it| roads.each_mut().map(|road| road.run_round(it))));
+    for (at, what) in ["CPU of both units", "time until the PUBACK"].into_iter().enumerate() {
+        let mut ratios =
+            Vec::from_iter(rounds[1..].iter().map(|[ours, theirs]| ours[at] / theirs[at]));
+        ratios.sort_by(f64::total_cmp);
+        println!("a handover with rows, {what}: median ratio {:.2}", ratios[ratios.len() / 2]);
     }
 }
 

@@ -89,3 +89,28 @@ fn a_source_follows_added_partitions_a_topic_made_again_and_a_node_that_is_gone(
     produce(0, "efghi");
     receives("efghi");
 }
+
+#[test]
+fn a_sink_notices_under_its_producer_that_its_topics_were_made_again() {
+    let (site, subject) = (Site::new(), super::kafka::sink_of(with_topic(), &[]));
+    let toml = rule("r", "SELECT payload.n AS n FROM 'up'", "{ type = 'sink', name = 'out' }");
+    let node = configured(&site, site.mesh_node("origin", "rsu", &[]), &toml).started();
+    let toml = format!("[[sinks]]\nname = 'out'\n{}", subject.config);
+    let cloud = configured(&site, site.cloud("cloud", &[&node]), &toml).started();
+    let mut car = connected(&node, "car");
+    (1..=5).for_each(|n| send(&mut car, "up", &json!({ "n": n })));
+    until("they are acknowledged", || node.metric("verge_outbox_rows", "out") == 0);
+    cloud.signal("STOP");
+    let delete = "admin = k.admin.AdminClient(server)\n\
+        for it in admin.delete_topics(['t', 'verge_progress_out']).values(): it.result()";
+    python(&subject.server, delete);
+    create_topic(&subject.server, "'t', 1, 1");
+    create_topic(
+        &subject.server,
+        "'verge_progress_out', 1, 1, config={'cleanup.policy': 'compact'}",
+    );
+    cloud.signal("CONT");
+    send(&mut car, "up", &json!({"n": 6}));
+    subject.has_all_up_to(6);
+    assert_eq!(cloud.metric("verge_sink_lost_rows_total", "out"), 5);
+}

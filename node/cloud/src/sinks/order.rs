@@ -17,7 +17,8 @@ pub(super) struct Order {
     wait: Duration,
     /// The barrier at which each stream has stopped, and since when.
     stopped: BTreeMap<StreamKey, Stop>,
-    /// The nodes that nobody waits for until they have sent this row.
+    /// The nodes whose rows from this one on nobody waits for, until they have sent it. A node that
+    /// comes back with a new disk begins with lower numbers, which are waited for.
     laggards: BTreeMap<NodeKey, u64>,
 }
 
@@ -79,8 +80,9 @@ impl Order {
         let mut pass = Merge::new(group, stored);
         loop {
             pass.take_ready();
-            if !pass.pass_barriers(|node| self.laggards.contains_key(&node))
-                && !self.give_up(&pass, now)
+            if !pass.pass_barriers(|after| {
+                self.laggards.get(&after.node).is_some_and(|seq| *seq <= after.seq)
+            }) && !self.give_up(&pass, now)
             {
                 self.stopped.retain(|_, it| {
                     now.since(it.since) <= self.wait.saturating_mul(CHAIN_WAITS + 1)
@@ -106,7 +108,7 @@ impl Order {
             *time >= self.wait
                 && (*time >= self.wait.saturating_mul(CHAIN_WAITS) || !is_here(after))
         });
-        let first = overdue.min_by_key(|(_, after)| is_here(after));
+        let first = overdue.min_by_key(|(_, after)| (is_here(after), after.seq));
         self.laggards.extend(first.map(|(_, after)| (after.node, after.seq)));
         first.is_some()
     }
@@ -147,12 +149,12 @@ impl<'a> Merge<'a> {
     }
 
     /// Returns whether it has passed any.
-    fn pass_barriers(&mut self, is_laggard: impl Fn(NodeKey) -> bool) -> bool {
+    fn pass_barriers(&mut self, is_laggard: impl Fn(&Position) -> bool) -> bool {
         let is_reached = |after: &Position| self.reached.get(&after.node) >= Some(&after.seq);
         let mut passed =
             Vec::from_iter(self.waiting.extract_if(.., |(_, after)| is_reached(after)));
         if passed.is_empty() {
-            passed.extend(self.waiting.extract_if(.., |(_, after)| is_laggard(after.node)));
+            passed.extend(self.waiting.extract_if(.., |(_, after)| is_laggard(after)));
             self.merged.given_up.extend(passed.iter().map(|(_, after)| *after));
         }
         passed.iter().for_each(|(log, _)| self.go_to(*log, self.heads[*log] + 1));
@@ -230,6 +232,8 @@ mod tests {
         assert_eq!(merge(&mut order, &group, &[], 10), (vec![2, 1, 3], 2));
         let later = [stream(3, "9:9 4")];
         assert_eq!(merge(&mut order, &later, &[(9, 4)], 11), (vec![4], 1));
+        let of_new_disk = [stream(4, "9:1 5")];
+        assert_eq!(merge(&mut order, &of_new_disk, &[], 11), (vec![], 0));
         assert_eq!(merge(&mut order, &later, &[(9, 5)], 12), (vec![], 0));
     }
 

@@ -34,6 +34,9 @@ const OPEN_MAX: (usize, usize) = (1_024, 16 << 20);
 /// Most rows that are sent beyond one that is not settled. A restart sends them again.
 const AHEAD_MAX: u64 = 65_536;
 
+/// How long the host of a silent broker has to accept a connection.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
 type Opening = Pin<Box<dyn Future<Output = Result<Box<dyn Transport>, String>> + Send>>;
 
 /// What a bridge's task has to act on.
@@ -76,8 +79,12 @@ pub struct Exchange {
     topics: RandomState,
     state: State,
     connections: u64,
-    /// Attempts and connections that have ended.
+    /// The addresses that were given up, and when the last attempt began.
     closed: usize,
+    attempt_at: Millis,
+    /// The broker has fallen silent with rows in flight. If it is only stalled, it will publish
+    /// them, and must not do so after another has published later ones.
+    is_in_doubt: bool,
     /// Connections in a row that the broker did not accept, or that ended early.
     failures: u32,
     /// Whether the next CONNECT has the bridge flag.
@@ -139,6 +146,8 @@ impl Exchange {
             state: State::Closed(Millis(0)),
             connections: 0,
             closed: 0,
+            attempt_at: Millis(0),
+            is_in_doubt: false,
             failures: 0,
             is_flagged: true,
             refusal: None,
@@ -217,13 +226,18 @@ impl Exchange {
                 self.failures = 0;
             }
         }
+        let heard_at =
+            if let State::Open(link) = &self.state { link.active_at } else { self.attempt_at };
+        self.is_in_doubt = (self.is_in_doubt || !rows.is_empty()) && now.since(heard_at) >= TIMEOUT;
         // Under 3.1.1 a broker can refuse a message only by closing.
         let outcome = if rows.len() == 1 { Outcome::Failed } else { Outcome::Unavailable };
         for row in rows {
             self.settle(row, outcome(cause.clone()));
         }
-        (self.failures, self.closed) =
-            (self.failures.saturating_add(1), self.closed.wrapping_add(1));
+        (self.failures, self.closed) = (
+            self.failures.saturating_add(1),
+            self.closed.wrapping_add(usize::from(!self.is_in_doubt)),
+        );
         self.state = State::Closed(now + pause_after(self.failures).min(RECONNECT_MAX));
         self.reports.extend((!is_idle).then_some(Report::Failing(cause)));
     }
@@ -249,7 +263,12 @@ impl Exchange {
             State::Closed(at) => {
                 sleep(at.since(now)).await;
                 let (bridge, closed) = (Arc::clone(&self.bridge), self.closed);
+                let may_be_gone = self.is_in_doubt && !bridge.fallbacks.is_empty();
+                self.attempt_at = self.now();
                 self.state = State::Opening(Box::pin(async move {
+                    if may_be_gone && !is_listening(bridge.address_after(closed)).await {
+                        return Err("the broker is gone".to_owned());
+                    }
                     let opened =
                         timeout(TIMEOUT, open(bridge.address_after(closed), &bridge.connect)).await;
                     let opened = opened.map_err(|_| "no connection in time")?;
@@ -407,6 +426,12 @@ impl Exchange {
     fn now(&self) -> Millis {
         Millis(0) + instant().duration_since(self.start)
     }
+}
+
+/// The kernel accepts connections also for a process that is stalled.
+async fn is_listening(address: &verge_client::Address) -> bool {
+    let connect = tokio::net::TcpStream::connect((address.host.as_str(), address.port));
+    timeout(PROBE_TIMEOUT, connect).await.is_ok_and(|it| it.is_ok())
 }
 
 impl Link {

@@ -97,7 +97,15 @@ impl Execution {
         let of_attempt = [self, other].into_iter().filter(|it| it.attempt() == further.attempt());
         let refused = of_attempt.filter_map(|it| it.refused).max();
         let mut both = Self { refused, ..further.clone() };
-        if let Some(result) = both.refused.filter(|_| both.status == Status::InProgress) {
+        // A node with an old copy takes a result for the attempt that it knows.
+        let is_misplaced = |it: &&Self| {
+            it.attempt() < both.attempt()
+                && it.status > Status::TimedOut
+                && it.updated_at > both.queued_at
+        };
+        let result =
+            both.refused.or([self, other].into_iter().find(is_misplaced).map(|it| it.status));
+        if let Some(result) = result.filter(|_| both.status == Status::InProgress) {
             both.advance(result, both.updated_at);
         }
         both

@@ -120,7 +120,9 @@ impl<'a> Executions<'a> {
         if status.is_pending() || status == Status::Succeeded || entry.job.spec.is_canceled {
             return Err(Rejection::Transition(Some(entry.execution.state())));
         }
-        entry.execution = Execution::queued(entry.execution.attempt(), self.secs);
+        // Whatever the clocks say, the result that it replaces is not later.
+        let secs = self.secs.max(entry.execution.updated_at);
+        entry.execution = Execution::queued(entry.execution.attempt(), secs);
         entry.is_changed = true;
         Ok(entry.execution.state())
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use verge_model::Millis;
 use verge_storage::StoreError;
 
@@ -146,13 +146,24 @@ impl Things {
         }
     }
 
-    /// Whether a request reports on an execution that this node has seen running. That is taken also
-    /// with an old copy: it tells the thing nothing, and merges later.
-    fn continues_execution(&self, request: &Request) -> bool {
+    /// Whether a request is a report that is taken also with an old copy, since it tells the thing
+    /// nothing and merges later: a result, or progress of an execution that was seen running.
+    fn continues_execution(&self, request: &Request, fields: &Map<String, Value>) -> bool {
         let Operation::Report(id) = &request.operation else { return false };
-        Executions::load(&request.thing, &self.jobs, &self.table).is_ok_and(|all| {
-            all.iter().any(|(job, it)| job.id() == id && it.status == Status::InProgress)
-        })
+        let Ok(all) = Executions::load(&request.thing, &self.jobs, &self.table) else {
+            return false;
+        };
+        let is_result = fields.get("status").is_some_and(|it| it != "IN_PROGRESS");
+        // An old copy cannot say whether a condition holds.
+        let is_conditional =
+            ["expectedVersion", "executionNumber"].iter().any(|it| fields.contains_key(*it));
+        match all.iter().find(|(job, _)| job.id() == id).map(|(_, it)| it.status) {
+            Some(Status::InProgress) if !is_conditional => true,
+            Some(Status::Queued) | None if !is_conditional => {
+                is_result && self.table.has_copy(&request.thing)
+            }
+            Some(_) | None => false,
+        }
     }
 
     /// Only a node that would have heard of a job says that it does not exist.
@@ -180,7 +191,7 @@ impl Things {
         // Nobody would repeat a Will or a request from before a restart, and its change merges later.
         if !is_known
             && (ticket.is_some() || !operation.writes())
-            && !self.continues_execution(request)
+            && !self.continues_execution(request, &fields)
         {
             return Err(if self.is_writable { Rejection::Unreachable } else { Rejection::Disk });
         }

@@ -34,7 +34,7 @@ fn a_unit_that_starts_behind_a_cut_uses_the_copies_of_its_last_minutes() {
         mesh.connect(1, "car");
         mesh.split(&[1]);
         mesh.wait(400_000);
-        mesh.now += off_for;
+        (mesh.now, mesh.nodes[1].is_paused) = (mesh.now + off_for, true);
         mesh.restart(1, true);
         assert_eq!(mesh.reported(1), read);
     }

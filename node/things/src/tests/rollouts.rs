@@ -121,6 +121,23 @@ fn one_execution_is_cancelled_and_a_failed_one_is_retried() {
 }
 
 #[test]
+fn a_cut_off_unit_with_an_old_copy_takes_the_result_of_a_later_attempt() {
+    let mut mesh = Mesh::new(1, 1);
+    mesh.issue("j/1", Some(Spec::default()));
+    mesh.connect(1, "car");
+    mesh.leave(1, "car");
+    finish(&mut mesh, 0, "car", "FAILED");
+    mesh.operate(0, "car", Operation::Retry("j".into()));
+    mesh.ask(0, "car/jobs/start-next", "");
+    mesh.split(&[1]);
+    mesh.wait(2_000);
+    assert_eq!(finish(&mut mesh, 1, "car", "IN_PROGRESS")["code"], "InternalError");
+    assert_eq!(finish(&mut mesh, 1, "car", "FAILED").get("code"), None);
+    mesh.split(&[]);
+    assert_eq!([Status::InProgress, Status::Failed].map(|it| mesh.count(it)), [0, 1]);
+}
+
+#[test]
 fn a_thing_is_told_again_after_it_connects_unless_it_asks_and_after_a_cut() {
     let mut mesh = Mesh::new(1, 2);
     mesh.issue("j/1", Some(Spec::default()));

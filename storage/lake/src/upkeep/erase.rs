@@ -79,6 +79,9 @@ pub enum EraseError {
     /// The lake.
     #[error(transparent)]
     Lake(#[from] LakeError),
+    /// It may be a table's own directory, or the lake's parent.
+    #[error("the directory has no table of verge-cloud; give the lake with --lake")]
+    NoTables,
     /// Tenants may have the same ClientId.
     #[error(
         "the ClientId is used in several realms ({}): choose one with --realm, or no realm with --realm ''",
@@ -124,7 +127,9 @@ pub async fn erase(
         }
         opened.push((name, erasure));
     }
-    if subject.realm.is_none() && realms.len() > 1 {
+    if opened.iter().all(|(_, erasure)| matches!(erasure, Ok(None))) {
+        return Err(EraseError::NoTables);
+    } else if subject.realm.is_none() && realms.len() > 1 {
         return Err(EraseError::SeveralRealms(realms));
     }
     let mut outcomes = Vec::new();

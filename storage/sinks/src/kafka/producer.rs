@@ -169,6 +169,11 @@ impl Producer {
         })
     }
 
+    /// The next offset of a topic's first partition, if a broker says so within half of the time.
+    pub(super) fn end_of(&self, topic: &str, end: Instant) -> Option<i64> {
+        self.inner.client().fetch_watermarks(topic, 0, left(end) / 2).ok().map(|(_, high)| high)
+    }
+
     fn exists(&self, topic: &str, end: Instant) -> Result<bool, Failure> {
         let metadata = self.inner.client().fetch_metadata(Some(topic), left(end))?;
         match metadata.topics().first().and_then(|it| it.error()).map(Code::from) {

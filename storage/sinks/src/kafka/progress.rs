@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
@@ -17,6 +17,32 @@ use crate::sink::{Failure, PROGRESS};
 
 /// The key of markers. That of a log has a `/`.
 const MARKER: &str = "marker";
+
+/// How long the topic is trusted not to have been replaced.
+const TRUSTED_FOR: Duration = Duration::from_millis(200);
+
+/// How long the topic was when it was last asked.
+#[derive(Default)]
+pub(super) struct Extent {
+    end: i64,
+    asked_at: Option<Instant>,
+}
+
+impl Extent {
+    /// False if the topic has been cut short or created again, so that what was read of it is void.
+    /// A producer writes on in that case, without an error.
+    pub(super) fn holds(&mut self, producer: &Producer, topic: &str, until: Instant) -> bool {
+        if self.asked_at.is_some_and(|at| instant().duration_since(at) < TRUSTED_FOR) {
+            return true;
+        }
+        // It has at least this producer's marker.
+        let Some(end) = producer.end_of(topic, until).filter(|it| *it >= self.end.max(1)) else {
+            return false;
+        };
+        *self = Self { end, asked_at: Some(instant()) };
+        true
+    }
+}
 
 /// What has been read. An attempt that runs out of time leaves its part to the next.
 #[derive(Default)]

@@ -33,9 +33,9 @@ pub(super) enum Target {
 /// The last COPY of a transaction.
 pub(super) struct PreparedCopy {
     names: String,
-    types: Vec<Type>,
+    pub(super) types: Vec<Type>,
     /// `None` under row-level security, which allows only INSERT.
-    statement: Option<tokio_postgres::Statement>,
+    pub(super) statement: Option<tokio_postgres::Statement>,
 }
 
 impl Target {
@@ -126,46 +126,64 @@ pub(super) fn upsert_statement(
     )
 }
 
+impl PreparedCopy {
+    /// Takes `last` if that has the same columns.
+    pub(super) async fn of(
+        client: &Client,
+        last: Option<Self>,
+        table: &str,
+        values: &Table,
+    ) -> Result<Self, Failure> {
+        let names = Vec::from_iter(values.names.iter().map(|name| quoted(name, '"'))).join(", ");
+        if let Some(same) = last.filter(|it| it.names == names) {
+            return Ok(same);
+        }
+        let described = client.prepare(&format!("SELECT {names} FROM {table} LIMIT 0")).await?;
+        let secured =
+            client.query_typed("SELECT row_security_active($1)", &[(&table, Type::TEXT)]).await?;
+        let statement = match secured.first().and_then(|it| it.try_get(0).ok()) {
+            Some(true) => None,
+            Some(false) | None => {
+                Some(client.prepare(&format!("COPY {table} ({names}) FROM STDIN")).await?)
+            }
+        };
+        let types = described.columns().iter().map(|it| it.type_().clone()).collect();
+        Ok(Self { names, types, statement })
+    }
+}
+
+/// Whether some row leaves a column to its default, which COPY cannot.
+pub(super) fn needs_defaults(values: &Table) -> bool {
+    values.rows().flatten().any(|it| matches!(it, Value::Undefined))
+}
+
+pub(super) async fn send_copy(
+    client: &Client,
+    statement: &tokio_postgres::Statement,
+    data: Bytes,
+) -> Result<(), tokio_postgres::Error> {
+    let mut sink = pin!(client.copy_in(statement).await?);
+    sink.send(data).await?;
+    sink.finish().await.map(drop)
+}
+
 async fn copy(
     client: &Client,
     last: &mut Option<PreparedCopy>,
     table: &str,
     values: &Table,
 ) -> Result<(), Failure> {
-    let names = values.names.iter().map(|name| quoted(name, '"')).collect::<Vec<_>>().join(", ");
-    let prepared = match last.take().filter(|it| it.names == names) {
-        Some(same) => same,
-        None => {
-            let described = client.prepare(&format!("SELECT {names} FROM {table} LIMIT 0")).await?;
-            let secured = client
-                .query_typed("SELECT row_security_active($1)", &[(&table, Type::TEXT)])
-                .await?;
-            let statement = match secured.first().and_then(|it| it.try_get(0).ok()) {
-                Some(true) => None,
-                Some(false) | None => {
-                    Some(client.prepare(&format!("COPY {table} ({names}) FROM STDIN")).await?)
-                }
-            };
-            let types = described.columns().iter().map(|it| it.type_().clone()).collect();
-            PreparedCopy { names, types, statement }
-        }
-    };
+    let prepared = PreparedCopy::of(client, last.take(), table, values).await?;
     let PreparedCopy { names, types, statement } = last.insert(prepared);
     let faults = mistyped(values, types);
     if !faults.is_empty() {
         return Err(Failure::At(Faults::all(faults)));
     }
-    let needs_defaults = || values.rows().flatten().any(|it| matches!(it, Value::Undefined));
-    let Some(statement) = statement.as_ref().filter(|_| !needs_defaults()) else {
+    let Some(statement) = statement.as_ref().filter(|_| !needs_defaults(values)) else {
         return insert(client, &format!("{table} ({names})"), values, types).await;
     };
-    let data = copy_data(values, types);
-    let mut sink = pin!(client.copy_in(statement).await?);
-    sink.send(Bytes::from(data)).await?;
-    sink.finish()
-        .await
-        .map(drop)
-        .map_err(|error| at(error.as_db_error().and_then(|it| copied_row(it.where_()?)), error))
+    let sent = send_copy(client, statement, copy_data(values, types).into()).await;
+    sent.map_err(|error| at(error.as_db_error().and_then(|it| copied_row(it.where_()?)), error))
 }
 
 /// Where COPY does not work. Before PostgreSQL 16, it cannot ask for a default.
@@ -196,7 +214,7 @@ async fn insert(
 }
 
 /// The place of the row that an error's context names. A context of several lines may quote a client's text.
-fn copied_row(context: &str) -> Option<usize> {
+pub(super) fn copied_row(context: &str) -> Option<usize> {
     let mut lines = context.lines().filter(|line| line.starts_with("COPY "));
     let (_, rest) = lines.next().filter(|_| lines.next().is_none())?.split_once(", line ")?;
     rest.split([',', ':']).next()?.parse::<usize>().ok()?.checked_sub(1)

@@ -5,7 +5,7 @@
 
 use deltalake::arrow::array::{Array, AsArray as _, BinaryViewArray, RecordBatch};
 use deltalake::arrow::compute::cast;
-use deltalake::arrow::datatypes::DataType;
+use deltalake::arrow::datatypes::{DataType, Float64Type};
 use serde_json::Value;
 
 use crate::table::{TableError, failed};
@@ -159,7 +159,7 @@ impl Subject {
         }
     }
 
-    /// Whether a text is the ClientId, has it as a topic level, or is JSON with such a string.
+    /// Whether a text is the ClientId, has it as a topic level, or is JSON with such a value.
     fn is_value_in(&self, text: &[u8]) -> bool {
         if !self.occurs_in(text) {
             return false;
@@ -182,7 +182,8 @@ impl Subject {
             Value::String(text) => self.is_value_in(text.as_bytes()),
             Value::Array(items) => items.iter().any(|it| self.is_in_json(it)),
             Value::Object(fields) => fields.values().any(|it| self.is_in_json(it)),
-            Value::Null | Value::Bool(_) | Value::Number(_) => false,
+            Value::Number(number) => number.to_string() == self.client_id,
+            Value::Null | Value::Bool(_) => false,
         }
     }
 
@@ -230,6 +231,10 @@ fn as_bytes(column: &dyn Array) -> Result<BinaryViewArray, TableError> {
     if is_binary {
         return Ok(cast(column, &DataType::BinaryView).map_err(failed)?.as_binary_view().clone());
     }
+    // A sink stores whole numbers as doubles, whose text would end in `.0` or have an exponent.
+    if let Some(numbers) = column.as_primitive_opt::<Float64Type>() {
+        return Ok(numbers.iter().map(|it| it.map(|number| number.to_string())).collect());
+    }
     // Another tool may have added a column whose type has no text.
     let text = cast(column, &DataType::Utf8View).map(|it| it.as_string_view().clone());
     Ok(text.map_or_else(|_| BinaryViewArray::new_null(column.len()), |it| it.to_binary_view()))
@@ -263,6 +268,10 @@ mod tests {
         ] {
             assert_eq!(judge(&car, fields), verdict, "{fields:?}");
         }
+        let imei = subject("356938035643809");
+        assert_eq!(judge(&imei, &[("body", r#"{"imei":356938035643809}"#)]), OWN);
+        let doubles = deltalake::arrow::array::Float64Array::from(vec![356_938_035_643_809.0]);
+        assert_eq!(as_bytes(&doubles).unwrap().value(0), imei.client_id.as_bytes());
         let odd = subject("wagen \"ä\"/7");
         assert_eq!(judge(&odd, &[("body", r#"{"id":"wagen \"\u00e4\"\/7"}"#)]), OWN);
     }

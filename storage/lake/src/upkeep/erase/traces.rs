@@ -76,7 +76,8 @@ impl Search<'_> {
         });
         let mut log: Vec<_> = log.filter(|(of, _)| *of < version).collect();
         log.sort();
-        let mut is_in_log = false;
+        // The statistics of a file have least and greatest values, also where they lack the ClientId.
+        let mut is_in_log = erased.old_files > 0 && !log.is_empty();
         for (_, location) in log.iter().rev() {
             is_in_log = is_in_log || self.is_in_log_file(&store, location.as_ref()).await?;
         }
