@@ -47,6 +47,8 @@ pub(crate) struct Letter {
 pub(crate) struct Choice {
     pub(crate) to: Option<String>,
     pub(crate) ids: Option<Vec<String>>,
+    /// Also those that were replayed or discarded.
+    pub(crate) with_settled: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -146,23 +148,16 @@ pub(crate) async fn last_of_logs(
     Ok(logs.map(|it| it.unwrap_or_default().to_owned()).zip(numbers(&batches)).collect())
 }
 
-/// The letters of a log after a row, which must not be written. A store that has lost the rows up to
-/// `acknowledged` has also lost those of them that were replayed, so these are left out.
+/// The letters of a log after a row. Only a replay may write them.
 pub(crate) async fn beyond(
     lake: &DeltaSink,
     (to, origin, log_id): (&str, &NodeId, u64),
     after: u64,
-    acknowledged: u64,
 ) -> Result<BTreeSet<u64>, LettersError> {
-    let of_log = format!(
-        "topic = '{to}' AND origin = '{origin}' AND log_id = '{log_id:016x}' AND seq > {after}"
+    let sql = format!(
+        "SELECT seq FROM {DEAD_LETTERS} \
+         WHERE topic = '{to}' AND origin = '{origin}' AND log_id = '{log_id:016x}' AND seq > {after}"
     );
-    let mut sql = format!("SELECT seq FROM {DEAD_LETTERS} WHERE {of_log}");
-    if after < acknowledged && has_table(lake, SETTLED).await? {
-        sql += &format!(
-            " EXCEPT SELECT seq FROM {SETTLED} WHERE {of_log} AND seq <= {acknowledged} AND arrow_cast(payload, 'Utf8') = 'replayed'"
-        );
-    }
     Ok(numbers(&ask(lake, &sql).await?).collect())
 }
 
@@ -183,14 +178,14 @@ pub(crate) async fn settle(
 /// Some of the letters that are not settled, oldest first, and the number of all.
 pub(crate) async fn open(
     lake: &DeltaSink,
-    Choice { to, ids }: &Choice,
+    Choice { to, ids, with_settled }: &Choice,
     (offset, limit): (usize, usize),
 ) -> Result<(Vec<Letter>, u64), LettersError> {
     if !has_table(lake, DEAD_LETTERS).await? || ids.as_ref().is_some_and(Vec::is_empty) {
         return Ok((Vec::new(), 0));
     }
     let mut from = format!("FROM {DEAD_LETTERS} d");
-    if has_table(lake, SETTLED).await? {
+    if !with_settled && has_table(lake, SETTLED).await? {
         from += &format!(
             " LEFT ANTI JOIN {SETTLED} s ON d.topic = s.topic AND d.origin = s.origin AND d.log_id = s.log_id AND d.seq = s.seq"
         );
@@ -283,7 +278,11 @@ mod tests {
         assert_eq!((total, it.seq, &it.row, it.made_at), (3, 2, &row, letter(2).made_at));
 
         settle(&lake, &letters, "discarded").await.unwrap();
-        let choice = Choice { to: Some("out".into()), ids: Some(vec![it.id(), letter(3).id()]) };
+        let choice = Choice {
+            to: Some("out".into()),
+            ids: Some(vec![it.id(), letter(3).id()]),
+            ..Choice::default()
+        };
         let (left, total) = open(&lake, &choice, (0, 10)).await.unwrap();
         assert_eq!((total, left[0].seq, &left[0].reason), (1, 3, &it.reason));
     }

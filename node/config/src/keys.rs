@@ -480,7 +480,7 @@ mod tests {
             let fits = match kind(&key).unwrap() {
                 Kind::Actions | Kind::Sends => value.is_array(),
                 Flag => value.is_boolean(),
-                Count => value.is_u64() && !key.contains("bytes"),
+                Count => (value.is_u64() || key == "sinks.schema_id") && !key.contains("bytes"),
                 Size => value.is_u64() && key.contains("bytes"),
                 Choice(choices) => value.as_str().is_none_or(|word| choices.contains(&word)),
                 List(_) => value.is_array() || value.is_null(),

@@ -76,6 +76,7 @@ pub(crate) fn complaint(
         Kind::List(Kind::Map) => {
             r#"expected a list of tables of texts, such as [{ name = "value" }]"#.to_owned()
         }
+        Kind::List(Kind::Count) => "expected a list of whole numbers, such as [0, 1]".to_owned(),
         Kind::List(_) => {
             let all_text = value.as_array().is_some_and(|items| items.iter().all(Value::is_string));
             parsed(all_text, r#"a list of texts in quotes, such as ["a", "b"]"#)

@@ -40,7 +40,18 @@ pub struct Request {
     pub(crate) checks: Checks,
 }
 
-/// What other nodes have said about a request.
+/// The executions that a kept result may be for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fit {
+    /// The node knew none.
+    Any,
+    /// It knew one that was not running, so the thing has started another elsewhere.
+    Running,
+    /// It knew one that was running, but perhaps not the last.
+    StartedBefore,
+}
+
+/// What a request needs from other nodes, and what they have said.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Checks {
     /// It is carried out without them.
@@ -49,6 +60,8 @@ pub(crate) struct Checks {
     /// The outcome of the last one, and the position that this claimed.
     pub(crate) verdict: Option<Verdict>,
     pub(crate) claimed: Option<u64>,
+    /// Set for a result that was taken by a node that was not current, and is applied once it is.
+    pub(crate) fit: Option<Fit>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

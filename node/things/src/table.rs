@@ -8,6 +8,7 @@
 //! "thing/b" JOB                →  Baseline the counts of a job when it was resumed
 //! "thing/k" THING              →  u64      a unit has fetched all documents of the thing, and when
 //!                                          they were last in use; earlier releases have no time
+//! "thing/l"                    →  u64      when it last linked to a replica; earlier times are void
 //! "thing/p" node u64           →  Cursor   how far that node's feed is merged
 //! "thing/q" seq u64            →           an acknowledged request that is not done
 //! "thing/h"                    →  Head
@@ -38,6 +39,7 @@ pub(crate) const BASELINES: &[u8] = b"thing/b";
 pub(crate) const CHANGES: &[u8] = b"thing/c";
 pub(crate) const DEADLINES: &[u8] = b"thing/d";
 pub(crate) const COPIES: &[u8] = b"thing/k";
+pub(crate) const COPIES_SINCE: &[u8] = b"thing/l";
 pub(crate) const CURSORS: &[u8] = b"thing/p";
 pub(crate) const REQUESTS: &[u8] = meta::THING_REQUESTS.prefix;
 const HEAD: &[u8] = b"thing/h";

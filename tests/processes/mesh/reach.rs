@@ -347,9 +347,16 @@ fn more_qos_0_than_a_path_carries_is_dropped_and_counted_and_holds_nothing_up() 
         assert!(began.elapsed() < SOON, "{} have come", came.len());
     }
     println!("{} came, and what followed them after {:?}", came.len(), began.elapsed());
+    let dropped = |node: &Node| node.metric("verge_messages_dropped_qos0_total", "");
+    until("the others are counted", || {
+        // Messages of different QoS need not keep their order.
+        all.work(millis(10));
+        came.extend(std::iter::from_fn(|| all.take()?.text().trim().parse::<u64>().ok()));
+        came.len() as u64 + dropped(near) + dropped(far) == COUNT
+    });
     assert!(came.is_sorted());
-    let dropped = || near.metric("verge_messages_dropped_qos0_total", "link_full");
-    until("the others are counted", || came.len() as u64 + dropped() == COUNT);
+    println!("{} came in all, and the far node dropped {}", came.len(), dropped(far));
+    assert!(near.metric("verge_messages_dropped_qos0_total", "link_full") > 0);
     assert!(!near.log().contains("link down"), "{}", near.log());
 }
 

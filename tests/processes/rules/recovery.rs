@@ -112,3 +112,28 @@ fn a_table_with_row_security_gets_the_rows_that_its_policy_allows() {
     subject.has_all_up_to(2);
     until("the other is a dead letter", || cloud.list("dead-letters").len() == 1);
 }
+
+#[test]
+fn a_restore_takes_no_replayed_letter_away_and_doubles_none() {
+    let (site, subject) = (Site::new(), postgres("table = 't'"));
+    let psql = |sql: &str| output_of(&mut subject.server.psql(sql));
+    psql("ALTER TABLE t ADD CONSTRAINT c CHECK (n NOT IN (5, 15))");
+    let node = origin(&site, "uplink.keep_sent=1h");
+    let cloud = cloud(&site, "cloud", &node, &subject.config);
+    let mut car = connected(&node, "car");
+    (1..=10).for_each(|n| send(&mut car, "up", &json!({ "n": n })));
+    until("they are settled", || subject.numbers().len() == 9);
+    psql("CREATE TABLE backup AS TABLE verge_progress");
+    (11..=20).for_each(|n| send(&mut car, "up", &json!({ "n": n })));
+    until("they are settled", || subject.numbers().len() == 18);
+    psql("ALTER TABLE t DROP CONSTRAINT c");
+    cloud.post("/api/v1/dead-letters/replay", &json!({"destination": "sink:out"}));
+    assert_eq!(subject.numbers().len(), 20);
+    psql(
+        "DELETE FROM t WHERE n > 10 OR n = 5; DELETE FROM verge_progress; INSERT INTO verge_progress TABLE backup",
+    );
+    until("all are back", || subject.numbers().len() >= 20);
+    let mut numbers = subject.numbers();
+    numbers.sort_unstable();
+    assert_eq!(numbers, Vec::from_iter(1..=20));
+}

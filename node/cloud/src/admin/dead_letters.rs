@@ -57,8 +57,10 @@ async fn list(
     Query(page): Query<Page>,
     Query(filter): Query<Filter>,
 ) -> Result<Json<Value>, ApiError> {
-    let choice =
-        Choice { to: filter.destination.as_deref().map(stored_name).transpose()?, ids: None };
+    let choice = Choice {
+        to: filter.destination.as_deref().map(stored_name).transpose()?,
+        ..Choice::default()
+    };
     let limit = page.limit.clamp(1, LIMIT_MAX);
     let offset = page.page.saturating_sub(1).min(1 << 30) * limit;
     let (letters, total) =
@@ -87,7 +89,7 @@ async fn take(
             "ids: expected up to {LIMIT_MAX} of NODE/LOG/NUMBER"
         )));
     }
-    let choice = Choice { to: Some(stored_name(&destination)?), ids };
+    let choice = Choice { to: Some(stored_name(&destination)?), ids, with_settled: false };
     // A caller that leaves must not stop it between the write and its note.
     let change = tokio::spawn(async move {
         let _alone = it.changing.lock().await;

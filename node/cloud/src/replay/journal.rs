@@ -2,9 +2,12 @@
 //!
 //! Each write has a progress of its own in the sink, named by the hash of its letters' ids. After a crash
 //! or a timeout, the next replay finds those names here, however it groups the letters itself.
+//!
+//! A write that has succeeded is also kept below `_replays/.written`, for a store that loses it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use object_store::path::Path;
@@ -12,8 +15,14 @@ use object_store::{ObjectStore, ObjectStoreExt as _};
 use verge_lake::delta::DeltaSink;
 use verge_lake::lake::LakeError;
 use verge_model::internal::hash::fnv1a;
+use verge_runtime::clock::wall;
 
 const DIRECTORY: &str = "_replays";
+
+/// Where the writes that have succeeded are, for how long, and how many for each sink.
+const WRITTEN: &str = ".written";
+const WRITTEN_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
+const WRITTEN_MAX: usize = 1_024;
 
 pub(crate) struct Journal {
     store: Arc<dyn ObjectStore>,
@@ -21,7 +30,7 @@ pub(crate) struct Journal {
 }
 
 /// The ids of the letters of one write, a line each.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry(String);
 
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +81,30 @@ impl Journal {
         Ok(self.store.delete(&self.path(entry)).await?)
     }
 
+    pub(crate) async fn note_written(&self, entry: &Entry) -> Result<(), JournalError> {
+        Ok(self.store.put(&self.written_path(entry), entry.0.clone().into()).await.map(drop)?)
+    }
+
+    /// The writes that have succeeded, the oldest first. Deletes those beyond the limits.
+    pub(crate) async fn written(&self) -> Result<Vec<Entry>, JournalError> {
+        let directory = Path::from_iter([WRITTEN, self.sink.as_str()]);
+        let mut files: Vec<_> = self.store.list(Some(&directory)).try_collect().await?;
+        files.sort_by_key(|file| file.last_modified);
+        let oldest = u128::from(wall().0).saturating_sub(WRITTEN_AGE_MAX.as_millis());
+        let (surplus, mut entries) = (files.len().saturating_sub(WRITTEN_MAX), Vec::new());
+        for (place, file) in files.into_iter().enumerate() {
+            let written_at = u128::try_from(file.last_modified.timestamp_millis()).unwrap_or(0);
+            if place < surplus || written_at < oldest {
+                self.store.delete(&file.location).await?;
+                continue;
+            }
+            let bytes = self.store.get(&file.location).await?.bytes().await?;
+            let entry = Entry(String::from_utf8_lossy(&bytes).into());
+            entries.extend((self.written_path(&entry) == file.location).then_some(entry));
+        }
+        Ok(entries)
+    }
+
     /// Removes the entries whose letters are all settled.
     pub(crate) async fn prune(&self, settled: &BTreeSet<String>) -> Result<(), JournalError> {
         for entry in self.entries().await? {
@@ -80,6 +113,10 @@ impl Journal {
             }
         }
         Ok(())
+    }
+
+    fn written_path(&self, entry: &Entry) -> Path {
+        Path::from_iter([WRITTEN, self.sink.as_str(), &entry.hash()])
     }
 
     fn path(&self, entry: &Entry) -> Path {

@@ -20,6 +20,8 @@ pub(super) struct Counts {
     /// Rows that their node no longer had.
     pub(super) missing: u64,
     pub(super) order_given_up: u64,
+    /// Replayed dead letters that the store has lost, and does not take again at present.
+    refused_replays: u64,
     last_at: Option<Instant>,
 }
 
@@ -37,6 +39,20 @@ impl Gaps {
         (counts.missing, counts.last_at) = (counts.missing.saturating_add(rows), Some(instant()));
     }
 
+    pub(super) fn note_lost_replay(&self, sink: &str, rows: u64) {
+        tracing::error!(
+            sink,
+            rows,
+            "a sink's store had lost replayed dead letters, and has them again"
+        );
+        let mut counts = self.lock();
+        (counts.lost, counts.last_at) = (counts.lost.saturating_add(rows), Some(instant()));
+    }
+
+    pub(super) fn set_refused_replays(&self, rows: u64) {
+        self.lock().refused_replays = rows;
+    }
+
     pub(super) fn note_order_given_up(&self, moves: usize) {
         self.lock().order_given_up += moves as u64;
     }
@@ -46,7 +62,12 @@ impl Gaps {
     }
 
     pub(super) fn warning(&self, sink: &str, now: Instant) -> Option<String> {
-        let Counts { lost, missing, last_at, .. } = self.counts();
+        let Counts { lost, missing, refused_replays, last_at, .. } = self.counts();
+        if refused_replays > 0 {
+            return Some(format!(
+                "sink {sink} has lost {refused_replays} replayed dead letters, and refuses them"
+            ));
+        }
         (now.saturating_duration_since(last_at?) < ALARM_TIME).then(|| match lost {
             0 => format!("sink {sink} lacks {missing} rows that their nodes have dropped"),
             _ => format!(

@@ -97,6 +97,10 @@ impl Task {
             if self.verify_at <= self.clock.now().mono {
                 self.verify_at = self.clock.now().mono + VERIFY_EVERY;
                 self.writer.verify().await;
+                // A store that has just gone backwards is left alone at first.
+                if gate.is_open() && !self.writer.has_gone_back() {
+                    self.writer.verify_replays().await;
+                }
             }
             if self.writer.take_gone_back() {
                 self.start_over(gate).await;

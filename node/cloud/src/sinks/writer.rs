@@ -62,6 +62,7 @@ pub(super) struct Writer {
     has_gone_back: bool,
     /// The last dead letter of each log, once the lake has been asked.
     letters: Option<BTreeMap<String, u64>>,
+    replays: replay::Replays,
     /// Rows beyond the progress that are dead letters, or were stored during a search.
     settled: BTreeSet<(u64, Arc<str>)>,
     /// The rows of one write: as configured, and at present. A timeout halves the latter.
@@ -94,6 +95,7 @@ impl Writer {
             witness: None,
             has_gone_back: false,
             letters: None,
+            replays: <_>::default(),
             settled: BTreeSet::new(),
             rows_max: section.batch_rows_max.max(1),
             rows: section.batch_rows_max.max(1),

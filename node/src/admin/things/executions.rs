@@ -64,9 +64,17 @@ async fn cancel(
 /// Queue one execution again that has ended without success
 #[utoipa::path(post, path = "/api/v1/jobs/{id}/executions/{thing}/retry", operation_id = "retry_execution", tag = "jobs",
     params(("id" = String, Path), ("thing" = String, Path)), responses((status = OK, body = ExecutionChange)))]
-async fn retry(State(admin): Shared, Path((job, thing)): Path<(String, String)>) -> Changed {
-    carry_out(&admin, &thing, Operation::Retry(job.clone())).await?;
-    changed(ExecutionChange { job, thing, status: Status::Queued })
+async fn retry(
+    State(admin): Shared,
+    Path((job, thing)): Path<(String, String)>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    // Only a replica can keep the job stopped although its failure rate falls.
+    let own = async |_| {
+        carry_out(&admin, &thing, Operation::Retry(job.clone())).await?;
+        Ok(changed(ExecutionChange { job, thing, status: Status::Queued }).into_response())
+    };
+    admin.at_replica(request, own).await
 }
 
 /// Queue the failed executions of a job again

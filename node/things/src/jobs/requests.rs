@@ -28,6 +28,8 @@ pub(crate) struct Executions<'a> {
     all: BTreeMap<String, Entry>,
     /// The pending ids that the thing knows of.
     told: Vec<String>,
+    /// Without them, the node cannot tell the thing which queued executions are for it.
+    knows_roles: bool,
 }
 
 struct Entry {
@@ -40,8 +42,8 @@ struct Entry {
 
 impl<'a> Executions<'a> {
     pub(crate) fn load(thing: &'a str, jobs: &Jobs, table: &Table) -> Result<Self, StoreError> {
-        let mut this =
-            Self { thing, secs: table.now.0 / 1_000, all: BTreeMap::new(), told: Vec::new() };
+        let (secs, all, told) = (table.now.0 / 1_000, BTreeMap::new(), Vec::new());
+        let mut this = Self { thing, secs, all, told, knows_roles: false };
         for job in jobs.current() {
             if let Some(execution) =
                 table.row(&this.key(job))?.and_then(|it| it.document.into_execution())
@@ -53,6 +55,12 @@ impl<'a> Executions<'a> {
         }
         this.told = this.pending_ids();
         Ok(this)
+    }
+
+    /// The thing's client is here, with these roles.
+    pub(crate) fn with_roles(mut self, roles: Option<&[String]>) -> Self {
+        roles.into_iter().for_each(|it| self.require_roles(it));
+        Self { knows_roles: roles.is_some(), ..self }
     }
 
     /// Withholds the queued executions of jobs for a role that the thing no longer has.
@@ -155,6 +163,12 @@ impl<'a> Executions<'a> {
         for Entry { job, execution, .. } in self.all.values().filter(|it| it.is_changed) {
             table.change(&self.key(job), Document::Execution(execution.clone()))?;
             news.extend(event(&job.key, self.thing, execution));
+        }
+        let needs_role =
+            |it: &Entry| it.job.spec.role.is_some() && it.execution.status == Status::Queued;
+        if !self.knows_roles && self.all.values().any(needs_role) {
+            // The node that has its client tells it, now or when it connects.
+            return Ok(news);
         }
         let ids = self.pending_ids();
         if ids.len() != self.told.len() || ids.iter().any(|it| !self.told.contains(it)) {

@@ -1,8 +1,8 @@
 //! When a job stops, and how its stop is named among nodes. No I/O.
 //!
 //! A stop is a pause. A *firm* one holds until the operator resumes the job, which begins its next
-//! *round*. One that needs timeouts to reach the rate is *provisional*: a result that was held up
-//! overturns its timeout, and the job then goes on by itself.
+//! *round*. A stop is *provisional* while it needs timeouts to reach the rate, or reports may be held
+//! up: if those lower the rate, the job goes on by itself.
 
 use serde::{Deserialize, Serialize};
 

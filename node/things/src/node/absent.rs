@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use verge_model::NodeKey;
+use verge_storage::StoreError;
+
+use crate::table::{CURSORS, Cursor, Table, decode, number_in};
 
 /// How long a peer is waited for, in milliseconds.
 const WAIT_MAX: u64 = 24 * 3_600_000;
@@ -23,6 +26,21 @@ struct Absence {
 }
 
 impl Absent {
+    /// At a start, every peer whose feed the node has merged is still to come.
+    pub(super) fn of_cursors(table: &Table) -> Result<Self, StoreError> {
+        let mut this = Self::default();
+        for (key, value) in table.under(CURSORS)? {
+            if let Ok(Cursor { run, .. }) = decode(&key, &value) {
+                this.note_lost((NodeKey(number_in(&key)), run), BTreeSet::new(), table.uptime);
+            }
+        }
+        Ok(this)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn note_lost(
         &mut self,
         (node, run): (NodeKey, u64),

@@ -4,9 +4,9 @@
 //! whether it changes. A copy that is older may have missed any change, and so may one that they
 //! no longer speak of because they have a new link to the unit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::table::{COPIES, Table};
+use crate::table::{COPIES, COPIES_SINCE, Table};
 
 /// In milliseconds.
 pub(super) const AGE_MAX: u64 = 300_000;
@@ -20,6 +20,9 @@ pub(super) struct Copies {
     left_at: BTreeMap<String, u64>,
     /// Until then, the stored times stand in for what the last process knew.
     has_met_replica: bool,
+    /// The stored times that must not do so for the next process: those of some things, or all.
+    outdated: BTreeSet<String>,
+    are_all_outdated: bool,
 }
 
 impl Copies {
@@ -35,11 +38,24 @@ impl Copies {
     }
 
     pub(super) fn note_outdated(&mut self, thing: &str) {
-        self.left_at.remove(thing);
+        self.outdated.extend(self.left_at.remove_entry(thing).map(|(thing, _)| thing));
     }
 
     pub(super) fn note_new_replica(&mut self) {
-        *self = Self { left_at: BTreeMap::new(), has_met_replica: true };
+        *self = Self { has_met_replica: true, are_all_outdated: true, ..Self::default() };
+    }
+
+    /// Most copies have no time that counts, and so cost no write.
+    pub(super) fn store_outdated(&mut self, table: &mut Table) {
+        if std::mem::take(&mut self.are_all_outdated) && table.head.documents > 0 {
+            let now = table.now.0;
+            table.set(COPIES_SINCE.into(), &now);
+        }
+        for thing in std::mem::take(&mut self.outdated) {
+            if stored_age(&thing, table) < AGE_MAX {
+                table.set([COPIES, thing.as_bytes()].concat(), &());
+            }
+        }
     }
 
     pub(super) fn forget_expired(&mut self, uptime: u64) {
@@ -57,5 +73,6 @@ pub(super) fn refresh(thing: &str, table: &mut Table) {
 
 fn stored_age(thing: &str, table: &Table) -> u64 {
     let at = table.get::<u64>(&[COPIES, thing.as_bytes()].concat()).ok().flatten();
+    let at = at.filter(|at| table.get::<u64>(COPIES_SINCE).is_ok_and(|since| since <= Some(*at)));
     at.map_or(u64::MAX, |at| table.now.0.abs_diff(at))
 }

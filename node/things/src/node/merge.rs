@@ -7,7 +7,7 @@ use verge_storage::StoreError;
 
 use super::Things;
 use crate::frame::{Coverage, Page};
-use crate::jobs::requests::{Executions, event};
+use crate::jobs::requests::event;
 use crate::outdated::LATE;
 use crate::shadow::{self, Shadow, deleted};
 use crate::table::{CURSORS, Document, Key, numbered};
@@ -149,8 +149,10 @@ impl Things {
             (Key::Execution { job, thing }, Document::Execution(theirs))
                 if !self.jobs.deleted.contains(job) && self.has_room_for(job) =>
             {
-                if is_served && is_late(theirs.updated_at.saturating_mul(1_000)) {
-                    executions = Executions::load(thing, &self.jobs, &self.table).ok();
+                // Only this node knows the thing's roles.
+                let has_roles = || self.jobs.all.values().any(|it| it.spec.role.is_some());
+                if is_served && (is_late(theirs.updated_at.saturating_mul(1_000)) || has_roles()) {
+                    executions = self.executions(thing).ok();
                 }
                 let own = own.cloned().and_then(Document::into_execution).unwrap_or_default();
                 let both = own.merge(theirs);
@@ -181,9 +183,7 @@ impl Things {
             self.watches.review(key.thing());
         }
         if let Some(before) = executions {
-            let news = Executions::load(key.thing(), &self.jobs, &self.table)?
-                .since(before)
-                .save(&mut self.table)?;
+            let news = self.executions(key.thing())?.since(before).save(&mut self.table)?;
             self.publish(news, None);
         }
         Ok(())

@@ -12,7 +12,8 @@
 //! | `claims` | makes `version` a lock |
 //! | `serve` | answers requests |
 //! | `telling` | what a connected thing is told again |
-//! | `unplaced` | results for jobs that are not known yet |
+//! | `results` | results at a node that is not current |
+//! | `unplaced` | those that wait for their jobs or documents |
 //! | `merge` | takes peers' pages |
 //! | `stops` | failure rates |
 //! | `absent` | lost peers, which may hold results |
@@ -23,6 +24,7 @@ mod claims;
 mod copies;
 mod merge;
 mod mesh;
+mod results;
 mod rounds;
 mod serve;
 mod stops;
@@ -129,12 +131,13 @@ impl Things {
         Ok(Self {
             restored: rows.filter_map(|(key, value)| Request::restore(key, &value)).collect(),
             mesh: Mesh::new(table.store.identity().node_id.key()),
+            // Damaged cursors only cost their feeds.
+            absent: absent::Absent::of_cursors(&table).unwrap_or_default(),
             table,
             jobs: Jobs::default(),
             watches: Watches::default(),
             rounds: Rounds::default(),
             stops: <_>::default(),
-            absent: <_>::default(),
             upkeep: Upkeep::new(documents_max),
             counts: Counts::default(),
             unplaced: <_>::default(),
@@ -394,6 +397,12 @@ impl Things {
         }
         for request in self.unplaced.take_known(|id| self.jobs.current().any(|it| it.id() == id)) {
             self.watches.push(request, now.mono);
+        }
+        if !self.mesh.members.may_lack_jobs && (self.mesh.is_current || !self.mesh.homes.is_empty())
+        {
+            for request in self.unplaced.take_doubtful(now.mono) {
+                self.watches.push(request, now.mono);
+            }
         }
         for row in self.unplaced.take_expired(self.mesh.members.may_lack_jobs, now.mono) {
             self.table.unset(row.to_vec());

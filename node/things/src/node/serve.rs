@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use verge_model::Millis;
 use verge_storage::StoreError;
 
@@ -89,8 +89,7 @@ impl Things {
     ) -> Result<Answer, Option<Claim>> {
         let Request { thing, operation, topic, row, .. } = request;
         let (mut news, token, is_of_jobs) = (Vec::new(), request.token(), operation.is_of_jobs());
-        let result = match self.carry_out(request, is_known, &mut news) {
-            Err(Rejection::NoExecution) => self.answer_without_execution(request),
+        let result = match self.carry_out_or_keep(request, is_known, &mut news) {
             Err(absent @ Rejection::NoShadow(_)) => {
                 Err(self.doubt_of_absence(request).unwrap_or(absent))
             }
@@ -146,42 +145,7 @@ impl Things {
         }
     }
 
-    /// Whether a request is a report that is taken also with an old copy, since it tells the thing
-    /// nothing and merges later: a result, or progress of an execution that was seen running.
-    fn continues_execution(&self, request: &Request, fields: &Map<String, Value>) -> bool {
-        let Operation::Report(id) = &request.operation else { return false };
-        let Ok(all) = Executions::load(&request.thing, &self.jobs, &self.table) else {
-            return false;
-        };
-        let is_result = fields.get("status").is_some_and(|it| it != "IN_PROGRESS");
-        // An old copy cannot say whether a condition holds.
-        let is_conditional =
-            ["expectedVersion", "executionNumber"].iter().any(|it| fields.contains_key(*it));
-        match all.iter().find(|(job, _)| job.id() == id).map(|(_, it)| it.status) {
-            Some(Status::InProgress) if !is_conditional => true,
-            Some(Status::Queued) | None if !is_conditional => {
-                is_result && self.table.has_copy(&request.thing)
-            }
-            Some(_) | None => false,
-        }
-    }
-
-    /// Only a node that would have heard of a job says that it does not exist.
-    fn answer_without_execution(&mut self, request: &Request) -> Result<Value, Rejection> {
-        let is_sure = !self.mesh.members.may_lack_jobs
-            && (self.mesh.is_current || self.watches.is_current(&request.thing))
-            && request.ticket.is_some();
-        let is_unknown = |id: &str| self.jobs.current().all(|it| it.id() != id);
-        let (Operation::Report(id) | Operation::Describe(id)) = &request.operation else {
-            return Err(Rejection::NoExecution);
-        };
-        if is_sure || !is_unknown(id) {
-            return Err(Rejection::NoExecution);
-        }
-        self.unplaced.keep(request).then(|| json!({})).ok_or(Rejection::Behind)
-    }
-
-    fn carry_out(
+    pub(super) fn carry_out(
         &mut self,
         request: &Request,
         is_known: bool,
@@ -210,6 +174,8 @@ impl Things {
         let are_waived = request.checks.are_waived || is_alone || !is_known;
         let call = Call {
             checks: Checks { are_waived, ..request.checks },
+            has_moved_on: request.topic.is_some()
+                && self.watches.get(thing).is_some_and(|it| it.has_client_left()),
             table: &mut self.table,
             thing,
             name: "",
@@ -232,7 +198,15 @@ impl Things {
                 let held = Vec::from_iter(
                     self.jobs.current().filter(|it| self.is_held(it)).map(|it| it.key.clone()),
                 );
-                self.with_jobs(thing, news, |it| it.start_next(&fields, &held))?
+                // A Will or a delayed message has outlived its client, and so its roles.
+                let is_orphan =
+                    ticket.is_none() && !self.watches.get(thing).is_some_and(|it| it.has_client());
+                self.with_jobs(thing, news, |it| {
+                    if is_orphan {
+                        it.require_roles(&[]);
+                    }
+                    it.start_next(&fields, &held)
+                })?
             }
             Operation::Describe(id) => {
                 self.with_jobs(thing, news, |it| it.describe(id, &fields))?
@@ -316,16 +290,20 @@ impl Things {
         Ok(())
     }
 
+    /// The executions of a thing, as its client here may see them.
+    pub(super) fn executions<'a>(&self, thing: &'a str) -> Result<Executions<'a>, StoreError> {
+        let roles = self.watches.get(thing).filter(|it| it.has_client()).map(|it| it.roles());
+        Ok(Executions::load(thing, &self.jobs, &self.table)?.with_roles(roles.as_deref()))
+    }
+
     fn with_jobs<T>(
         &mut self,
         thing: &str,
         news: &mut Vec<(String, Value)>,
         call: impl FnOnce(&mut Executions<'_>) -> T,
     ) -> Result<T, StoreError> {
-        let roles = self.watches.get(thing).filter(|it| it.has_client()).map(|it| it.roles());
-        let mut all = Executions::load(thing, &self.jobs, &self.table)?;
-        roles.iter().for_each(|it| all.require_roles(it));
-        let roles = roles.unwrap_or_default();
+        let roles = self.watches.get(thing).map(|it| it.roles()).unwrap_or_default();
+        let mut all = self.executions(thing)?;
         all.review(&self.jobs, &self.table, |job| job.is_for(thing, &roles) && !self.is_held(job));
         let result = call(&mut all);
         if self.is_writable {

@@ -3,12 +3,13 @@
 //! Every node stores the stops that it knows, and names them in its `Hello`. A replica that was
 //! restored from a backup therefore gets them back, from the units if it is the only one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use verge_model::Millis;
 use verge_storage::StoreError;
 
+use super::absent::Absent;
 use super::mesh::Mesh;
 use crate::Job;
 use crate::jobs::Jobs;
@@ -19,8 +20,13 @@ use crate::table::{BASELINES, Table};
 /// For so long after its start, a replica takes a stop from a unit. Otherwise no unit can stop a job.
 const RECOVERY: Duration = Duration::from_secs(600);
 
+/// A stop becomes firm when it has held so long with no peer lost. That is longer than a link takes to fail.
+const CONFIRMATION: Duration = Duration::from_secs(30);
+
 #[derive(Debug, Default)]
 pub(super) struct Stops {
+    /// By job: since when its counts have been complete, and have called for a firm stop.
+    failing_since: BTreeMap<String, Millis>,
     recovers_until: Option<Millis>,
     /// The firm names of the stops that this process has had. Units only repeat those.
     seen: BTreeSet<String>,
@@ -30,7 +36,7 @@ impl Stops {
     /// Returns whether any job has stopped or goes on.
     pub(super) fn review(
         &mut self,
-        (jobs, mesh): (&Jobs, &Mesh),
+        (jobs, mesh, absent): (&Jobs, &Mesh, &Absent),
         table: &mut Table,
         now: Millis,
     ) -> Result<bool, StoreError> {
@@ -43,7 +49,7 @@ impl Stops {
         };
         table.head.stopped.retain(is_in_force);
         self.seen.retain(is_in_force);
-        let mut has_changed = false;
+        let (mut has_changed, mut failing_since) = (false, std::mem::take(&mut self.failing_since));
         for job in jobs.all.values().filter(|it| it.spec.stop_percent.is_some()) {
             if mesh.is_current || !mesh.is_replica {
                 keep_baseline(job, table)?;
@@ -62,7 +68,12 @@ impl Stops {
             let stop = if is_lost || homes().any(|it| it == Stop::Firm) {
                 Some(Stop::Firm)
             } else if mesh.is_current {
-                by_counts(job, table)
+                let stop = by_counts(job, table);
+                let since = (stop == Some(Stop::Firm) && absent.is_empty())
+                    .then(|| failing_since.remove(&job.key).unwrap_or(now));
+                self.failing_since.extend(since.map(|it| (job.key.clone(), it)));
+                let is_confirmed = since.is_some_and(|it| it + CONFIRMATION <= now);
+                stop.map(|_| if is_confirmed { Stop::Firm } else { Stop::Provisional })
             } else if mesh.homes.is_empty() {
                 was_stopped.then_some(Stop::Provisional)
             } else {
@@ -80,7 +91,7 @@ impl Stops {
                 ),
                 (true, false) => tracing::info!(
                     job = job.id(),
-                    "a job goes on, since late results have lowered its failure rate"
+                    "a job goes on, since late reports have lowered its failure rate"
                 ),
                 _ => continue,
             }

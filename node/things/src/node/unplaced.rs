@@ -1,4 +1,5 @@
-//! Results for jobs that this node has not heard of. They keep their rows, and are applied when it does.
+//! Results for jobs that this node has not heard of, or of which it may know an earlier state. They keep
+//! their rows, and are applied when it does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,8 +16,12 @@ const BYTES_MAX: usize = 4 << 20;
 /// A job that a node does not know after being current for so long does not exist.
 const KEPT_FOR: Duration = Duration::from_secs(600);
 
+/// The pause between attempts to apply those that wait for current documents.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
 #[derive(Debug, Default)]
 pub(super) struct Unplaced {
+    retry_at: Millis,
     by_row: BTreeMap<Bytes, Request>,
     /// When the last one came, or the node was last not current.
     unsure_at: Option<Millis>,
@@ -43,20 +48,39 @@ impl Unplaced {
 
     /// Takes those whose jobs are known now, in the order in which they came.
     pub(super) fn take_known(&mut self, is_known: impl Fn(&str) -> bool) -> Vec<Request> {
-        let is_placed =
-            |it: &Request| matches!(&it.operation, Operation::Report(id) if is_known(id));
+        let is_placed = |it: &Request| {
+            it.checks.fit.is_none()
+                && matches!(&it.operation, Operation::Report(id) if is_known(id))
+        };
         self.by_row.extract_if(.., |_, it| is_placed(it)).map(|(_, request)| request).collect()
+    }
+
+    /// Takes those that wait for current documents, which a replica may now have.
+    pub(super) fn take_doubtful(&mut self, now: Millis) -> Vec<Request> {
+        if now < self.retry_at {
+            return Vec::new();
+        }
+        self.retry_at = now + RETRY_PAUSE;
+        self.by_row
+            .extract_if(.., |_, it| it.checks.fit.is_some())
+            .map(|(_, request)| request)
+            .collect()
     }
 
     /// Takes the rows of those whose jobs do not exist.
     pub(super) fn take_expired(&mut self, may_lack_jobs: bool, now: Millis) -> Vec<Bytes> {
         let since =
             *self.unsure_at.insert(self.unsure_at.filter(|_| !may_lack_jobs).unwrap_or(now));
-        if now < since + KEPT_FOR || self.by_row.is_empty() {
+        if now < since + KEPT_FOR {
             return Vec::new();
         }
-        tracing::warn!(results = self.len(), "results for jobs that do not exist are dropped");
-        std::mem::take(&mut self.by_row).into_keys().collect()
+        let rows = Vec::from_iter(
+            self.by_row.extract_if(.., |_, it| it.checks.fit.is_none()).map(|(row, _)| row),
+        );
+        if !rows.is_empty() {
+            tracing::warn!(results = rows.len(), "results for jobs that do not exist are dropped");
+        }
+        rows
     }
 }
 

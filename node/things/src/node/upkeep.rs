@@ -39,8 +39,11 @@ impl Upkeep {
 
 impl Things {
     pub(super) fn keep_up(&mut self, now: Millis) -> Result<(), StoreError> {
-        if self.stops.review((&self.jobs, &self.mesh), &mut self.table, now)? {
+        if self.stops.review((&self.jobs, &self.mesh, &self.absent), &mut self.table, now)? {
             self.watches.review_all();
+        }
+        if !self.mesh.is_replica {
+            self.watches.copies.store_outdated(&mut self.table);
         }
         self.remove_deleted()?;
         // The deadlines are read from the store, so they must not have changed in this step.
@@ -149,7 +152,7 @@ impl Things {
         thing: &str,
         change: impl FnOnce(&mut Executions<'_>),
     ) -> Result<(), StoreError> {
-        let mut all = Executions::load(thing, &self.jobs, &self.table)?;
+        let mut all = self.executions(thing)?;
         change(&mut all);
         let news = all.save(&mut self.table)?;
         self.publish(news, None);

@@ -301,6 +301,10 @@ impl Watch {
         self.asked.iter().any(|(_, answer)| *answer == Some(Coverage::Current))
     }
 
+    pub(super) fn has_client_left(&self) -> bool {
+        self.has_had_client && !self.has_client()
+    }
+
     pub(super) fn is_checking(&self) -> bool {
         self.check.is_some()
     }

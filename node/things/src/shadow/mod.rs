@@ -7,6 +7,8 @@ pub(crate) mod deleted;
 pub(crate) mod requests;
 mod tree;
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use verge_model::{NodeKey, UnixMillis};
@@ -68,6 +70,19 @@ impl Shadow {
         self.updated_at = at.0;
         (self.updated, self.version) = (write.stamp, self.version.saturating_add(1));
         self.tidy();
+    }
+
+    /// The `state` of a request that has waited at a node, without what others have written meanwhile.
+    pub(crate) fn not_overtaken(
+        &self,
+        state: &Value,
+        node: NodeKey,
+        waited: Range<UnixMillis>,
+    ) -> Value {
+        let is_later = |it: Stamp| {
+            it.node != node.0 as u32 && waited.start.0 < it.millis && it.millis <= waited.end.0
+        };
+        self.root.without(state, &is_later).unwrap_or_else(|| json!({}))
     }
 
     pub(crate) fn delete(&mut self, node: NodeKey, at: UnixMillis) {

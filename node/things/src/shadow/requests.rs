@@ -32,6 +32,8 @@ pub(crate) struct Call<'a> {
     /// How far other nodes have stored this one's feed.
     pub(crate) passed_on: u64,
     pub(crate) checks: Checks,
+    /// The thing's client has gone, and may have made later reports at its next node.
+    pub(crate) has_moved_on: bool,
 }
 
 impl Call<'_> {
@@ -56,7 +58,10 @@ impl Call<'_> {
         let before = self.stored()?;
         self.check_version(fields, &before)?;
         let mut after = before.clone();
-        after.update(state, self.node, self.at);
+        let rest = self
+            .has_moved_on
+            .then(|| before.not_overtaken(state, self.node, self.at..self.table.now));
+        after.update(rest.as_ref().unwrap_or(state), self.node, self.at);
         let current = after.document();
         let bytes = current["state"].to_string().len();
         // A merge can exceed the limit, and that shadow must stay usable.

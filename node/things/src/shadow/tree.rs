@@ -90,6 +90,22 @@ impl Field {
         }
     }
 
+    /// A part of an update, without the fields whose last write `is_later`.
+    pub(super) fn without(
+        &self,
+        value: &Value,
+        is_later: &impl Fn(Stamp) -> bool,
+    ) -> Option<Value> {
+        let Some(fields) = value.as_object() else {
+            return (!is_later(self.latest())).then(|| value.clone());
+        };
+        let kept = fields.iter().filter_map(|(key, value)| match self.children.get(key) {
+            Some(child) => Some((key.clone(), child.without(value, is_later)?)),
+            None => Some((key.clone(), value.clone())),
+        });
+        (!is_later(self.stamp())).then(|| Value::Object(kept.collect()))
+    }
+
     /// Merges two copies. [`Self::prune`] must follow.
     pub(super) fn merge(copies: [(&Self, &History); 2], history: &mut History) -> Self {
         let [a, b] = copies;

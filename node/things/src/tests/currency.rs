@@ -103,3 +103,25 @@ fn a_version_that_another_node_has_just_given_counts() {
     mesh.report(0, json!({"a": 2}));
     assert_eq!(mesh.ask(1, "car/shadow/update", update(2))["code"], 409);
 }
+
+#[test]
+fn a_copy_that_is_outdated_stays_so_through_a_restart() {
+    let mut mesh = visited();
+    mesh.ask(0, "car/shadow/delete", "");
+    mesh.restart(1, true);
+    assert_eq!(mesh.reported(1), 500);
+}
+
+#[test]
+fn a_report_that_waits_at_a_slow_unit_replaces_no_later_one() {
+    let mut mesh = Mesh::new(1, 2);
+    mesh.nodes[1].delay = 700;
+    mesh.nodes[1].things.set_client("car", 1, Some(Vec::new()));
+    let report = json!({"state": {"reported": {"door": "open", "km": 7}}});
+    let request = mesh.request("car/shadow/update", report);
+    mesh.nodes[1].things.request(request, Millis(mesh.now));
+    mesh.leave(1, "car");
+    mesh.report(2, json!({"door": "locked"}));
+    mesh.wait(3_000);
+    assert_eq!(mesh.reported(0), json!({"door": "locked", "km": 7}));
+}

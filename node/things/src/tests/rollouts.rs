@@ -108,7 +108,7 @@ fn one_execution_is_cancelled_and_a_failed_one_is_retried() {
     }
     finish(&mut mesh, 1, "car", "FAILED");
     mesh.operate(0, "car", Operation::Retry("j".into()));
-    assert_eq!(told(&mut mesh, 0, "car"), json!(["j"]));
+    assert_eq!(told(&mut mesh, 1, "car"), json!(["j", null, "j"]));
     let started = mesh.ask(1, "car/jobs/start-next", "")["execution"].take();
     assert_eq!([&started["executionNumber"], &started["versionNumber"]], [2, 2]);
     mesh.ask(
@@ -167,4 +167,67 @@ fn a_queued_execution_is_withheld_while_its_thing_lacks_the_role() {
     assert_eq!(mesh.ask(0, "car/jobs/start-next", "").get("execution"), None);
     mesh.connect(0, "car");
     assert_eq!(told(&mut mesh, 0, "car"), json!(["j", null, "j"]));
+}
+
+#[test]
+fn no_node_without_its_client_tells_a_thing_of_a_job_for_a_role() {
+    let mut mesh = Mesh::new(1, 1);
+    ["j/1", "k/2"].into_iter().for_each(|it| mesh.issue(it, Some(Spec::default())));
+    mesh.connect(1, "car");
+    mesh.nodes[1].things.set_client("car", 1, Some(Vec::new()));
+    mesh.wait(100);
+    mesh.published.clear();
+    mesh.operate(0, "car", Operation::Cancel { job: "j".into(), is_forced: false });
+    mesh.leave(1, "car");
+    let delayed = mesh.request("car/jobs/start-next", "");
+    mesh.nodes[1].things.request(delayed, Millis(mesh.now));
+    mesh.wait(500);
+    let notices = Vec::from_iter(mesh.published.iter().filter(|it| it.1.contains("notify")));
+    assert!(notices.iter().all(|it| !it.2.to_string().contains("jobId")), "{notices:?}");
+    assert_eq!(mesh.nodes[0].things.overview().jobs[1].count(Status::Queued), 1);
+}
+
+#[test]
+fn a_stop_ends_when_starts_that_were_held_up_lower_the_rate_and_is_otherwise_firm() {
+    for (wait, after) in [(0, "IN_PROGRESS"), (31_000, "STOPPED")] {
+        let mut mesh = Mesh::new(1, 1);
+        mesh.issue("j/1", Some(Spec { stop_percent: Some(60), ..Spec::default() }));
+        [(0, "a"), (0, "b"), (1, "c"), (1, "d")]
+            .into_iter()
+            .for_each(|(at, it)| mesh.connect(at, it));
+        ["a", "b"].into_iter().for_each(|it| drop(finish(&mut mesh, 0, it, "FAILED")));
+        mesh.wait(wait + 100);
+        assert_eq!(status(&mesh, 1), "STOPPED");
+        ["c", "d"].into_iter().for_each(|it| drop(finish(&mut mesh, 1, it, "SUCCEEDED")));
+        assert_eq!(status(&mesh, 0), after);
+    }
+}
+
+#[test]
+fn a_restart_of_the_regional_node_times_out_nothing_behind_a_cut() {
+    let mut mesh = Mesh::new(1, 1);
+    mesh.issue("j/1", Some(Spec { timeout_minutes: Some(1), ..Spec::default() }));
+    mesh.connect(1, "car");
+    mesh.ask(1, "car/jobs/start-next", "");
+    mesh.restart(0, true);
+    mesh.wait(200_000);
+    assert_eq!(mesh.count(Status::InProgress), 1);
+}
+
+#[test]
+fn a_cut_off_unit_keeps_a_result_for_the_attempt_that_it_has_not_heard_of() {
+    let mut mesh = Mesh::new(1, 1);
+    mesh.issue("j/1", Some(Spec::default()));
+    mesh.connect(1, "car");
+    finish(&mut mesh, 1, "car", "FAILED");
+    mesh.leave(1, "car");
+    mesh.split(&[1]);
+    mesh.operate(0, "car", Operation::Retry("j".into()));
+    mesh.ask(0, "car/jobs/start-next", "");
+    let mut result = mesh.request("car/jobs/j/update", json!({"status": "SUCCEEDED"}));
+    result.store(1, &mut Batch::new());
+    assert_eq!(mesh.answer_to(1, result).get("code"), None);
+    mesh.split(&[]);
+    mesh.wait(5_000);
+    assert_eq!((mesh.count(Status::Succeeded), mesh.nodes[1].things.overview().unsent), (1, 0));
 }

@@ -67,6 +67,10 @@ impl Writer {
         }
     }
 
+    pub(in crate::sinks) fn has_gone_back(&self) -> bool {
+        self.has_gone_back
+    }
+
     /// True once after the store was found to have gone backwards. All logs must then be taken up anew.
     pub(in crate::sinks) fn take_gone_back(&mut self) -> bool {
         std::mem::take(&mut self.has_gone_back)
@@ -76,6 +80,7 @@ impl Writer {
     pub(in crate::sinks) fn begin(&mut self) {
         self.reset();
         (self.latest, self.witness, self.letters) = (None, None, None);
+        self.replays = <_>::default();
     }
 
     async fn take_up(
@@ -101,7 +106,7 @@ impl Writer {
         let is_lost = kept.is_some() && before < acknowledged;
         let resume =
             if kept.is_some() && extent.is_some() { before } else { before.max(acknowledged) };
-        self.load_letters(origin, stream, resume, acknowledged).await?;
+        self.load_letters(origin, stream, resume).await?;
         let mut lost_upto = known.lost_upto;
         if is_lost && (lost_upto < acknowledged || last < known.last) {
             lost_upto = acknowledged;
@@ -126,7 +131,6 @@ impl Writer {
         origin: &NodeId,
         stream: StreamKey,
         after: u64,
-        acknowledged: u64,
     ) -> Result<(), Failure> {
         let unavailable =
             |error: dead_letters::LettersError| Failure::Unavailable(error.to_string());
@@ -138,12 +142,8 @@ impl Writer {
         };
         let id = log_id(origin, stream);
         if letters.get(&*id).is_some_and(|last| *last > after) {
-            let found = dead_letters::beyond(
-                &self.lake,
-                (&self.name, origin, stream.log_id),
-                after,
-                acknowledged,
-            );
+            let found =
+                dead_letters::beyond(&self.lake, (&self.name, origin, stream.log_id), after);
             self.settled.extend(
                 found.await.map_err(unavailable)?.into_iter().map(|seq| (seq, Arc::clone(&id))),
             );

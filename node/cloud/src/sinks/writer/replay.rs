@@ -1,4 +1,4 @@
-//! Writes dead letters to their sink again.
+//! Writes dead letters to their sink again, and once more if its store loses them.
 
 use std::collections::BTreeSet;
 
@@ -7,11 +7,70 @@ use verge_runtime::clock::instant;
 use verge_sinks::sink::{Failure, Progress, Row, within};
 
 use super::{Writer, nanos_of};
-use crate::dead_letters::Letter;
+use crate::dead_letters::{self, Choice, Letter};
 use crate::replay::journal::{Entry, Journal, JournalError};
 use crate::replay::{REPLAY_TIME, Replayed};
 
+/// What is known of the replays that a store must have.
+#[derive(Debug, Default)]
+pub(super) enum Replays {
+    #[default]
+    Unchecked,
+    /// It has all. A restore would take the last one first.
+    Present(Option<Entry>),
+}
+
 impl Writer {
+    /// Writes the replays again that the store has lost.
+    pub(in crate::sinks) async fn verify_replays(&mut self) {
+        let outcome = match std::mem::take(&mut self.replays) {
+            Replays::Present(None) => Ok(Replays::Present(None)),
+            Replays::Present(Some(last)) if matches!(self.is_lost(&last).await, Ok(false)) => {
+                Ok(Replays::Present(Some(last)))
+            }
+            Replays::Present(Some(_)) | Replays::Unchecked => self.restore_replays().await,
+        };
+        match outcome {
+            Ok(replays) => self.replays = replays,
+            // The sink's own work shows an outage.
+            Err(failure) => {
+                tracing::debug!(sink = self.name, %failure, "replays could not be checked");
+                self.reset();
+            }
+        }
+    }
+
+    async fn restore_replays(&mut self) -> Result<Replays, Failure> {
+        let mut entries = Journal::open(&self.lake, &self.name)?.written().await?;
+        let mut refused = 0;
+        for entry in &entries {
+            if !self.is_lost(entry).await? {
+                continue;
+            }
+            let ids = Vec::from_iter(entry.ids().map(str::to_owned));
+            let (count, to) = (ids.len(), Some(self.name.clone()));
+            let choice = Choice { to, ids: Some(ids), with_settled: true };
+            let found = dead_letters::open(&self.lake, &choice, (0, 2 * count)).await;
+            let (letters, _) = found.map_err(|error| Failure::Unavailable(error.to_string()))?;
+            match self.write_entry(&letters, entry).await {
+                Ok(()) => self.gaps.note_lost_replay(&self.name, count as u64),
+                Err(failure @ (Failure::Rejected(_) | Failure::Refused(_) | Failure::At(_))) => {
+                    tracing::error!(sink = self.name, %failure, "a store has lost replayed dead letters, and refuses them");
+                    refused += count as u64;
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        self.gaps.set_refused_replays(refused);
+        Ok(if refused == 0 { Replays::Present(entries.pop()) } else { Replays::Unchecked })
+    }
+
+    /// Never for a store that keeps no progress.
+    async fn is_lost(&mut self, entry: &Entry) -> Result<bool, Failure> {
+        let log = self.log_of(entry);
+        Ok(within(self.timeout, self.store.progress(&log)).await? == Some(0))
+    }
+
     /// Writes dead letters again, and splits the writes that fail.
     pub(in crate::sinks) async fn replay(&mut self, letters: &[Letter]) -> Replayed {
         let (journal, known) = match self.written_before().await {
@@ -52,6 +111,7 @@ impl Writer {
         let (journal, mut ids) = (Journal::open(&self.lake, &self.name)?, BTreeSet::new());
         for entry in journal.entries().await? {
             if self.is_written(&entry).await? {
+                journal.note_written(&entry).await?;
                 ids.extend(entry.ids().map(str::to_owned));
             }
         }
@@ -72,27 +132,31 @@ impl Writer {
         letters: &[Letter],
         journal: &Journal,
     ) -> Result<(), Failure> {
+        let entry = Entry::of(letters.iter().map(Letter::id));
+        if !self.is_written(&entry).await? {
+            journal.add(&entry).await?;
+            let outcome = self.write_entry(letters, &entry).await;
+            if let Err(Failure::Rejected(_) | Failure::Refused(_) | Failure::At(_)) = outcome {
+                journal.remove(&entry).await?;
+            }
+            outcome?;
+        }
+        journal.note_written(&entry).await?;
+        self.replays = Replays::Unchecked;
+        Ok(())
+    }
+
+    async fn write_entry(&mut self, letters: &[Letter], entry: &Entry) -> Result<(), Failure> {
         let row = |it: &Letter| {
             let log = format!("{}/{:016x}", it.origin, it.log_id).into();
-            Row::new(
-                (0, log),
-                it.seq,
-                nanos_of(it.made_at, it.log_id, it.seq),
-                to_msgpack(&it.row).into(),
-            )
+            let nanos = nanos_of(it.made_at, it.log_id, it.seq);
+            Row::new((0, log), it.seq, nanos, to_msgpack(&it.row).into())
         };
         let rows: Vec<Row> = letters.iter().map(row).collect();
-        let entry = Entry::of(letters.iter().map(Letter::id));
-        if self.is_written(&entry).await? {
-            return Ok(());
-        }
-        journal.add(&entry).await?;
-        let progress = [Progress::new(self.log_of(&entry), 0, 1)];
-        let outcome = within(self.timeout, self.store.write(&rows, &progress)).await;
-        if let Err(Failure::Rejected(_) | Failure::Refused(_) | Failure::At(_)) = outcome {
-            journal.remove(&entry).await?;
-        }
-        outcome.map(|()| self.note_stored(&rows))
+        let progress = [Progress::new(self.log_of(entry), 0, 1)];
+        within(self.timeout, self.store.write(&rows, &progress)).await?;
+        self.note_stored(&rows);
+        Ok(())
     }
 }
 
