@@ -99,7 +99,7 @@ fn a_sink_notices_under_its_producer_that_its_topics_were_made_again() {
     let cloud = configured(&site, site.cloud("cloud", &[&node]), &toml).started();
     let mut car = connected(&node, "car");
     (1..=5).for_each(|n| send(&mut car, "up", &json!({ "n": n })));
-    until("they are acknowledged", || node.metric("verge_outbox_rows", "out") == 0);
+    until("they are written", || cloud.metric("verge_sink_rows_total", "out") == 5);
     cloud.signal("STOP");
     let delete = "admin = k.admin.AdminClient(server)\n\
         for it in admin.delete_topics(['t', 'verge_progress_out']).values(): it.result()";

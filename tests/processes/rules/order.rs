@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rand::rngs::StdRng;
@@ -49,13 +50,23 @@ fn table(server: &Server, order: &str) -> Vec<Value> {
     lines(&output_of(&mut server.psql(&format!("SELECT to_json(t) FROM t ORDER BY {order}"))))
 }
 
-/// Each vehicle numbers its reports, and moves after each few. Returns how many each has sent.
-fn drive(nodes: [SocketAddr; 2], is_over: &AtomicBool) -> BTreeMap<String, Vec<u64>> {
+/// Each vehicle numbers its reports, and moves after each few. Returns what each has sent.
+///
+/// None moves during an `outage`: that is a cut, where only the order field holds.
+fn drive(
+    nodes: [SocketAddr; 2],
+    outage: &Mutex<()>,
+    is_over: &AtomicBool,
+) -> BTreeMap<String, Vec<u64>> {
     let mut rng = StdRng::seed_from_u64(84);
     let mut cars = Vec::from_iter((0..CARS).map(|it| (Client::v5(&format!("car-{it}")), 0)));
+    let mut places = [0; CARS];
     while !is_over.load(Ordering::Acquire) {
-        let (car, last) = &mut cars[rng.random_range(0..CARS)];
-        let first = rng.random_range(0..2);
+        let index = rng.random_range(0..CARS);
+        let (car, last) = &mut cars[index];
+        let moving = rng.random_bool(0.5).then(|| outage.try_lock().ok()).flatten();
+        places[index] ^= usize::from(moving.is_some());
+        let first = places[index];
         if car.try_connect(nodes[first]).is_err() {
             pause(millis(20));
             continue;
@@ -101,17 +112,19 @@ fn no_row_of_a_roaming_vehicle_is_lost_doubled_or_out_of_order_through_kills() {
     let sink = postgres_sink(&server, "order_field = 'o'\norder_wait = '2m'");
     let cloud = configured(&site, site.cloud("cloud", &[&a, &b]), &sink).env("SECRET", PASSWORD);
     let mut all = [a, b, cloud.started()];
-    let addresses = [all[0].mqtt, all[1].mqtt];
+    let (addresses, outage) = ([all[0].mqtt, all[1].mqtt], Mutex::new(()));
     let sent = beside(
-        |is_over| drive(addresses, is_over),
+        |is_over| drive(addresses, &outage, is_over),
         || {
             let mut rng = StdRng::seed_from_u64(50);
             for kill in 0..kills() {
                 let before = all[2].metric("verge_sink_rows_total", "out");
                 until("rows flow", || all[2].metric("verge_sink_rows_total", "out") > before + 20);
                 pause(millis(rng.random_range(0..300)));
+                let _outage = outage.lock().unwrap();
                 all[kill % 3].kill();
                 all[kill % 3].start();
+                linked(&[&all[0], &all[1]]);
             }
         },
     );
