@@ -132,7 +132,8 @@ fn check(args: RunArgs, more: CheckArgs) -> Result<(), Failure> {
     });
     let checks = checks.chain(config.config.sources.iter().enumerate().map(|(index, source)| {
         let title = format!("{} (source)", source.name);
-        check_source(index, &config).map(|outcome| (title, outcome)).boxed_local()
+        let outcome = check_source(index, &config);
+        outcome.map(|it| (title, it.map_err(|error| error.to_string()))).boxed_local()
     }));
     let outcomes = runtime.block_on(futures::future::join_all(checks));
     for (title, outcome) in &outcomes {
@@ -151,8 +152,8 @@ fn check(args: RunArgs, more: CheckArgs) -> Result<(), Failure> {
 }
 
 #[cfg(not(feature = "kafka"))]
-async fn check_source(_: usize, _: &Configuration) -> Result<(), String> {
-    Err(MissingFeature::new("kafka").to_string())
+async fn check_source(_: usize, _: &Configuration) -> Result<(), MissingFeature> {
+    Err(MissingFeature::new("kafka"))
 }
 
 fn on_large_stack(

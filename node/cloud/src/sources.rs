@@ -152,16 +152,29 @@ impl SourceViews for Sources {
 /// # Errors
 /// One line with the cause.
 pub async fn check(index: usize, config: &Config) -> Result<(), String> {
-    check_with(index, &config.clone().into()).await
+    check_with(index, &config.clone().into()).await.map_err(|it| it.to_string())
+}
+
+/// What a source cannot use.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CheckError {
+    #[error("{0}")]
+    Configuration(String),
+    #[error("bridge: {0}")]
+    Bridge(#[from] verge_service::bridge::CheckError),
+    #[error("{0}")]
+    Kafka(String),
 }
 
 /// The same with the added keys. It tries each address of the bridge.
 #[doc(hidden)]
-pub async fn check_with(index: usize, config: &Configuration) -> Result<(), String> {
-    let source = Source::new(&format!("sources[{index}]"), &config.config.sources[index], config)?;
-    source.bridge.check("check").await.map_err(|cause| format!("bridge: {cause}"))?;
-    let topics = tokio::task::spawn_blocking(move || source.check_topics()).await;
-    topics.map_err(|error| error.to_string())?
+pub async fn check_with(index: usize, config: &Configuration) -> Result<(), CheckError> {
+    let source = Source::new(&format!("sources[{index}]"), &config.config.sources[index], config)
+        .map_err(CheckError::Configuration)?;
+    source.bridge.check("check").await?;
+    blocking(move || source.check_topics()).await.map_err(CheckError::Kafka)
 }
 
 impl Source {
@@ -307,7 +320,7 @@ impl Source {
             }
             // Published beside their next owner, the open records could follow later ones.
             if consumer.context().take_revoked() {
-                seek_assigned(consumer, taken.restart(batch.drain(..).map(|it| it.0)))
+                seek_assigned(consumer, taken.restart(batch.drain(..).map(|(record, _)| record)))
                     .map_err(failed)?;
                 (exchange, letters, reports) = (new_exchange(), Vec::new(), Vec::new());
             }

@@ -15,7 +15,7 @@ mod protocol;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use verge_client::net::{ConnectOptions, Connection};
+use verge_client::net::{ConnectOptions, Connection, NetError};
 use verge_client::tls::TlsOptions;
 use verge_client::{Address, ClientSession, Publication, Scheme, SessionOptions};
 use verge_config::dataflow::BridgeSection;
@@ -40,6 +40,17 @@ const REJECTIONS: [ReasonCode; 4] = [
     ReasonCode::PayloadFormatInvalid,
     ReasonCode::PacketTooLarge,
 ];
+
+/// The address of a bridge that cannot be used.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CheckError {
+    #[error("{0}")]
+    Url(NetError),
+    #[error("fallback_urls[{index}]: {cause}")]
+    Fallback { index: usize, cause: NetError },
+}
 
 /// One entry of `[[bridges]]`.
 pub struct Bridge {
@@ -124,13 +135,13 @@ impl Bridge {
 
     /// Connects to each address.
     #[doc(hidden)]
-    pub async fn check(&self, role: &str) -> Result<(), String> {
-        self.connect(&mut self.session(role)).await?;
+    pub async fn check(&self, role: &str) -> Result<(), CheckError> {
+        let reach = async |address| {
+            Connection::connect(address, &self.connect, &mut self.session(role)).await.map(drop)
+        };
+        reach(&self.address).await.map_err(CheckError::Url)?;
         for (index, address) in self.fallbacks.iter().enumerate() {
-            let connected = Connection::connect(address, &self.connect, &mut self.session(role))
-                .await
-                .map(drop);
-            connected.map_err(|cause| format!("fallback_urls[{index}]: {cause}"))?;
+            reach(address).await.map_err(|cause| CheckError::Fallback { index, cause })?;
         }
         Ok(())
     }

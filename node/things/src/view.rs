@@ -11,7 +11,7 @@ use verge_storage::{Family, Store, StoreError};
 use crate::jobs::execution::{Execution, Tally};
 use crate::shadow::{Shadow, delta};
 use crate::table::{Document, Head, Key, Row, SHADOWS, decode};
-use crate::{Answer, Job, Request, Status};
+use crate::{Amendment, Answer, Job, Request, Status};
 
 /// A list reads about this many rows, and then returns what it has found.
 const SCANNED_MAX: usize = 100_000;
@@ -31,6 +31,8 @@ pub struct Overview {
     pub is_settling: bool,
     /// The linked replicas that it uses, the nearest first.
     pub replicas: Vec<NodeKey>,
+    /// A linked node of an earlier release, which knows no resumption or retry.
+    pub earlier_peer: Option<NodeKey>,
     /// Its shadows.
     pub shadows: u64,
     /// Those, the deleted ones and the executions.
@@ -135,6 +137,18 @@ impl JobState {
     #[must_use]
     pub fn count(&self, status: Status) -> u64 {
         self.tally[status]
+    }
+
+    /// The amendment that lifts its stop, after which these results no longer count.
+    #[must_use]
+    pub fn resumption(&self) -> Amendment {
+        Amendment::Resume(self.job.spec.resumption.next(&self.tally))
+    }
+
+    /// Whether it is stopped, or has been resumed.
+    #[must_use]
+    pub fn has_stopped(&self) -> bool {
+        self.is_stopped || self.job.spec.resumption.round > 0
     }
 
     /// The selected things of its list that it was not offered to; `None` for a role.

@@ -21,7 +21,7 @@ use crate::lake::LakeError;
 use crate::schema::{PARTITION_COLUMN, RULE_TIME_COLUMN};
 use crate::shape::Shape;
 use crate::table::TableError;
-use crate::tables::{Locked, Tables};
+use crate::tables::{CONFLICTS_MAX, Locked, Tables};
 
 /// Most columns of a table. It bounds what payloads with ever new fields can add.
 const COLUMNS_MAX: usize = 256;
@@ -63,6 +63,32 @@ impl Delta {
         let table = self.tables.lock_as(&self.name, Shape::Rows).await?;
         table.require(Shape::Rows)?;
         Ok(table)
+    }
+
+    /// A commit of another tool, such as a deletion, is no failure: the table is loaded again.
+    async fn append(
+        &self,
+        mut table: Locked,
+        batch: &RecordBatch,
+        progress: &[Progress],
+    ) -> Result<(), Failure> {
+        let marks = BTreeMap::from_iter(progress.iter().map(|it| (app_id(&it.log), it.last)));
+        for _ in 0..CONFLICTS_MAX {
+            for Progress { log, after, .. } in progress {
+                if table.mark(&app_id(log)).await? != *after {
+                    return Err(Failure::overtaken());
+                }
+            }
+            match table.append_batch(batch, &marks).await {
+                Err(TableError::Conflict) => drop(table),
+                files => {
+                    self.tables.handle_written(&self.name, files?);
+                    return Ok(());
+                }
+            }
+            table = self.lock().await?;
+        }
+        Err(TableError::Conflict.into())
     }
 
     /// The columns in which some row has a value.
@@ -152,17 +178,8 @@ impl Sink for Delta {
             drop(table);
             table = self.lock().await?;
         }
-        let mut marks = BTreeMap::new();
-        for Progress { log, after, last, .. } in progress {
-            if table.mark(&app_id(log)).await? != *after {
-                return Err(Failure::overtaken());
-            }
-            marks.insert(app_id(log), *last);
-        }
         let batch = RecordBatch::try_from_iter(arrays).map_err(crate::table::failed)?;
-        let files = table.append_batch(&batch, &marks).await?;
-        self.tables.handle_written(&self.name, files);
-        Ok(())
+        self.append(table, &batch, progress).await
     }
 }
 

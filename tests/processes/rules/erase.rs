@@ -55,6 +55,10 @@ fn a_vehicle_leaves_every_table_and_the_dead_letters_while_others_report() {
     assert_eq!(count("messages WHERE client_id <> 'vehicle'"), Some(7));
     assert_eq!(count("t WHERE vin <> 'vehicle'"), Some(4));
     assert_eq!(cloud.list("dead-letters").len(), 2);
+    assert_eq!(cloud.metric("verge_sink_failures_total", "out"), 0);
+
+    let astray = run(&mut site.verge_cloud(["erase", "--lake", ".", "--client-id", "car-10"]));
+    assert!(!astray.status.success() && astray.stdout.is_empty(), "{astray:?}");
 
     // Each vehicle has a report with this number.
     let unsure = run(&mut erase("7"));

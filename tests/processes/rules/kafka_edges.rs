@@ -4,8 +4,9 @@ use serde_json::json;
 
 use super::kafka::{create_topic, python, with_topic};
 use super::{configured, connected, rule, send, subscriber};
+use crate::node::linked;
 use crate::site::Site;
-use crate::time::until;
+use crate::time::{SOON, millis, now, until};
 
 #[test]
 fn a_compacted_topic_gets_framed_values_and_tombstones_and_no_record_that_it_would_refuse() {
@@ -88,6 +89,48 @@ fn a_source_follows_added_partitions_a_topic_made_again_and_a_node_that_is_gone(
     create_topic(server, "'t', 1, 1");
     produce(0, "efghi");
     receives("efghi");
+}
+
+#[test]
+#[ignore = "slow: make soak"]
+fn a_source_stays_with_a_stalled_node_that_may_still_publish_its_command() {
+    let (site, server) = (Site::new(), &with_topic());
+    let produce = |value: &str| {
+        let each = format!("p.produce('t', '{value}', 'car')");
+        python(server, &format!("p = k.Producer(server)\n{each}\nassert p.flush(20) == 0"))
+    };
+    let first = site.mesh_node("first", "regional", &[]).started();
+    let second = site.mesh_node("second", "regional", &[&first]).started();
+    linked(&[&first, &second]);
+    let toml = format!(
+        "[[bridges]]\nname = 'mesh'\nurl = 'tcp://{}'\nfallback_urls = ['tcp://{}']\ntopic = 'cmd/${{key}}'\n\
+         [[sources]]\nname = 'commands'\nbrokers = ['{}']\ntopics = ['t']\nbridge = 'mesh'\n",
+        first.mqtt, second.mqtt, server.addr
+    );
+    let mut car = subscriber(&second, "car", "cmd/car");
+    let cloud = configured(&site, site.cloud("cloud", &[&second]), &toml).started();
+    produce("1");
+    assert_eq!(car.next().text(), "1");
+    car.work(millis(500));
+
+    first.signal("STOP");
+    ["2", "3"].into_iter().for_each(|it| drop(produce(it)));
+    // Long enough for the acknowledgement and the next connection to time out.
+    let end = now() + millis(35_000);
+    while now() < end {
+        car.work(millis(500));
+    }
+    assert_eq!(cloud.metric("verge_source_up", "commands"), 0);
+    first.signal("CONT");
+    let mut got = Vec::new();
+    let end = now() + millis(15_000);
+    while now() < end || !got.iter().any(|it| it == "3") {
+        assert!(now() < end + SOON, "{got:?}");
+        car.work(millis(100));
+        got.extend(std::iter::from_fn(|| car.take()).map(|it| it.text().to_owned()));
+    }
+    got.dedup();
+    assert_eq!(got, ["2", "3"]);
 }
 
 #[test]

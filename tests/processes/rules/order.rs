@@ -50,22 +50,29 @@ fn table(server: &Server, order: &str) -> Vec<Value> {
     lines(&output_of(&mut server.psql(&format!("SELECT to_json(t) FROM t ORDER BY {order}"))))
 }
 
-/// Each vehicle numbers its reports, and moves after each few. Returns what each has sent.
-///
-/// None moves during an `outage`: that is a cut, where only the order field holds.
-fn drive(
-    nodes: [SocketAddr; 2],
-    outage: &Mutex<()>,
-    is_over: &AtomicBool,
-) -> BTreeMap<String, Vec<u64>> {
+#[derive(Default)]
+struct Journeys {
+    sent: BTreeMap<String, Vec<u64>>,
+    /// Each vehicle's first reports after it has moved while a node was down.
+    cuts: BTreeMap<String, Vec<u64>>,
+}
+
+/// Each vehicle numbers its reports, and moves after each few. Every other one also does during an `outage`.
+fn drive(nodes: [SocketAddr; 2], outage: &Mutex<()>, is_over: &AtomicBool) -> Journeys {
+    let mut journeys = Journeys::default();
     let mut rng = StdRng::seed_from_u64(84);
     let mut cars = Vec::from_iter((0..CARS).map(|it| (Client::v5(&format!("car-{it}")), 0)));
     let mut places = [0; CARS];
     while !is_over.load(Ordering::Acquire) {
         let index = rng.random_range(0..CARS);
         let (car, last) = &mut cars[index];
-        let moving = rng.random_bool(0.5).then(|| outage.try_lock().ok()).flatten();
-        places[index] ^= usize::from(moving.is_some());
+        let calm = outage.try_lock().ok();
+        let moves = rng.random_bool(0.5) && (calm.is_some() || index % 2 == 1);
+        if moves && calm.is_none() {
+            journeys.cuts.entry(car.id().into()).or_default().push(*last + 1);
+        }
+        let _moving = calm.filter(|_| moves);
+        places[index] ^= usize::from(moves);
         let first = places[index];
         if car.try_connect(nodes[first]).is_err() {
             pause(millis(20));
@@ -85,7 +92,8 @@ fn drive(
             car.work(millis(1));
         }
     }
-    cars.into_iter().map(|(car, last)| (car.id().to_owned(), (1..=last).collect())).collect()
+    let sent = cars.into_iter().map(|(car, last)| (car.id().to_owned(), (1..=last).collect()));
+    Journeys { sent: sent.collect(), ..journeys }
 }
 
 fn by_car(rows: impl IntoIterator<Item = Value>) -> BTreeMap<String, Vec<u64>> {
@@ -113,7 +121,7 @@ fn no_row_of_a_roaming_vehicle_is_lost_doubled_or_out_of_order_through_kills() {
     let cloud = configured(&site, site.cloud("cloud", &[&a, &b]), &sink).env("SECRET", PASSWORD);
     let mut all = [a, b, cloud.started()];
     let (addresses, outage) = ([all[0].mqtt, all[1].mqtt], Mutex::new(()));
-    let sent = beside(
+    let Journeys { sent, cuts } = beside(
         |is_over| drive(addresses, &outage, is_over),
         || {
             let mut rng = StdRng::seed_from_u64(50);
@@ -129,9 +137,14 @@ fn no_row_of_a_roaming_vehicle_is_lost_doubled_or_out_of_order_through_kills() {
         },
     );
     until("all rows are there", || table(&server, "arrival").len() >= count(&sent));
-    assert_eq!(by_car(table(&server, "arrival")), sent);
     assert_eq!(by_car(table(&server, "o")), sent);
-    println!("{} rows, {} kills", count(&sent), kills());
+    // Across a cut only the order field can hold. Between two cuts, rows must also arrive in order.
+    let mut arrived = by_car(table(&server, "arrival"));
+    for (car, cuts) in &cuts {
+        arrived.get_mut(car).unwrap().sort_by_key(|n| cuts.partition_point(|cut| cut <= n));
+    }
+    assert_eq!(arrived, sent);
+    println!("{} rows, {} kills, {} moves during one", count(&sent), kills(), count(&cuts));
 }
 
 #[test]

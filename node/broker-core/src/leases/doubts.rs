@@ -19,13 +19,13 @@ pub(super) const PROBE_TIME: Duration = Duration::from_secs(130);
 
 /// The far leaf at which a claimed client is connected.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Rival {
+pub(super) struct Occupant {
     pub(super) leaf: NodeKey,
     /// What it shares with the claim.
     pub(super) identity: Identity,
 }
 
-/// A probe at a rival.
+/// A probe at an occupant.
 #[derive(Debug)]
 pub(super) struct Doubt {
     claimant: NodeKey,
@@ -35,17 +35,19 @@ pub(super) struct Doubt {
 }
 
 impl Table {
-    pub(super) fn doubt(&mut self, rival: Rival, claimant: NodeKey, claimed: &ClientKey) {
-        let unit = self.units.get_mut(&rival.leaf);
-        let Some(unit) = unit.filter(|it| !it.doubts.contains_key(&rival.identity)) else { return };
+    pub(super) fn doubt(&mut self, occupant: Occupant, claimant: NodeKey, claimed: &ClientKey) {
+        let unit = self.units.get_mut(&occupant.leaf);
+        let Some(unit) = unit.filter(|it| !it.doubts.contains_key(&occupant.identity)) else {
+            return;
+        };
         let connected = unit.leases.iter().filter(|(_, lease)| {
-            lease.connected_since.is_some() && lease.identities.contains(&rival.identity)
+            lease.connected_since.is_some() && lease.identities.contains(&occupant.identity)
         });
         let probed = Vec::from_iter(connected.map(|(client, _)| client.clone()));
-        self.outputs.extend(probes(rival.leaf, &probed, true));
+        self.outputs.extend(probes(occupant.leaf, &probed, true));
         let doubt = Doubt { claimant, claimed: claimed.clone(), since: self.now.mono, probed };
-        unit.doubts.insert(rival.identity, doubt);
-        self.schedule(rival.leaf, PROBE_TIME);
+        unit.doubts.insert(occupant.identity, doubt);
+        self.schedule(occupant.leaf, PROBE_TIME);
     }
 
     /// Ends a leaf's probes that have had their time.
@@ -65,10 +67,10 @@ impl Table {
     }
 }
 
-/// Raises the alarm for a claim to a client that is connected at `rival`.
-pub(super) fn blame(claimant: NodeKey, client: &ClientKey, rival: NodeKey, shared: &NodeShared) {
+/// Raises the alarm for a claim to a client that is connected at `occupant`.
+pub(super) fn blame(claimant: NodeKey, client: &ClientKey, occupant: NodeKey, shared: &NodeShared) {
     let (name, at) =
-        (logged(client.name().unwrap_or(&client.client_id)), shared.grants.name(rival));
+        (logged(client.name().unwrap_or(&client.client_id)), shared.grants.name(occupant));
     let what = format_args!("it claimed {name:?}, which is connected at {at}");
     shared.grants.refuses(claimant, Violation::Claim, what);
 }

@@ -8,7 +8,7 @@ use verge_mesh_proto::RegistryEntry;
 use verge_mesh_proto::grants::Violation;
 use verge_model::{ClientKey, Millis, NodeKey};
 
-use super::doubts::{Rival, blame};
+use super::doubts::{Occupant, blame};
 use super::frame::{Ask, Cause, LeaseFrame};
 use super::holders::{Identities, Identity, identities};
 use super::index::{Ends, Validity};
@@ -57,7 +57,7 @@ pub(super) struct Verdict {
     /// `Leased` or `Kept`, if it is granted.
     pub(super) standing: Standing,
     pub(super) refusal: Option<Cause>,
-    rival: Option<Rival>,
+    occupant: Option<Occupant>,
     pub(super) reach: Reach,
     pub(super) identities: Identities,
 }
@@ -105,8 +105,8 @@ impl Table {
         // A stored session of the back office stays where it is.
         let refusal =
             verdict.refusal.filter(|it| is_connected || !is_late || *it != Cause::BackOffice);
-        let refusal =
-            refusal.filter(|it| self.refuse(leaf, &client, (*it, verdict.rival), is_offer, shared));
+        let refusal = refusal
+            .filter(|it| self.refuse(leaf, &client, (*it, verdict.occupant), is_offer, shared));
         let is_current = |it: &&Lease| {
             matches!(
                 it.standing,
@@ -183,8 +183,13 @@ impl Table {
         let own = granted(shared, leaf);
         let reach = rights.reach_of_session(claim.client, claim.mountpoint, &own);
         let identities = identities(claim.client, &reach);
-        let mut verdict =
-            Verdict { standing: Standing::Leased, refusal: None, rival: None, reach, identities };
+        let mut verdict = Verdict {
+            standing: Standing::Leased,
+            refusal: None,
+            occupant: None,
+            reach,
+            identities,
+        };
         if !shared.grants.confines(leaf) {
             return verdict;
         }
@@ -201,9 +206,9 @@ impl Table {
         let shadowed = rights.shadowed(&verdict.reach, claim.mountpoint);
         let shadowed = shadowed.iter().map(|it| Identity::of_filter(it));
         let mut contested = verdict.identities.iter().copied().chain(shadowed);
-        let rival = contested.find_map(|it| self.rival(it, claim.at, distance));
+        let occupant = contested.find_map(|it| self.occupant(it, claim.at, distance));
         drop(contested);
-        verdict.rival = rival;
+        verdict.occupant = occupant;
         let is_near =
             |other| other == leaf || facts.are_neighbours(leaf, other) || distance.is_near(other);
         let is_at_hand = |identity| {
@@ -221,7 +226,7 @@ impl Table {
         let known = unit.leases.get(claim.client).filter(|it| it.released_at.is_none());
         let others = unit.leases.len() - unit.released - usize::from(known.is_some());
         let needs_room = known.is_none_or(|it| matches!(it.standing, Standing::Refused { .. }));
-        verdict.refusal = if verdict.rival.is_some() {
+        verdict.refusal = if verdict.occupant.is_some() {
             Some(Cause::Present)
         } else if needs_room && others >= rights.terms.leases_max as usize {
             Some(Cause::Quota)
@@ -237,20 +242,20 @@ impl Table {
     }
 
     /// A far leaf at which a client has been connected since before a claim.
-    fn rival(
+    fn occupant(
         &self,
         identity: Identity,
         at: Option<Millis>,
         distance: Distance<'_>,
-    ) -> Option<Rival> {
-        let is_rival = |other: NodeKey, since: Option<Millis>| {
+    ) -> Option<Occupant> {
+        let is_occupant = |other: NodeKey, since: Option<Millis>| {
             since.zip(at).is_some_and(|(since, at)| since <= at)
                 && self.units.get(&other).is_some_and(|unit| unit.is_present())
                 && distance.is_far(other)
         };
         let mut holders = self.holders.of(identity);
-        let found = holders.find(|(other, it)| is_rival(*other, it.connected_since));
-        found.map(|(leaf, _)| Rival { leaf, identity })
+        let found = holders.find(|(other, it)| is_occupant(*other, it.connected_since));
+        found.map(|(leaf, _)| Occupant { leaf, identity })
     }
 
     /// A client has connected at a leaf. The leases of far ones will be recalled.
@@ -275,7 +280,7 @@ impl Table {
         &mut self,
         leaf: NodeKey,
         client: &ClientKey,
-        (cause, rival): (Cause, Option<Rival>),
+        (cause, occupant): (Cause, Option<Occupant>),
         is_offer: bool,
         shared: &NodeShared,
     ) -> bool {
@@ -289,13 +294,13 @@ impl Table {
             Cause::Rate => "beyond its claims per minute",
             Cause::Quota => "beyond its number of leases",
         };
-        match rival {
+        match occupant {
             _ if is_offer => grants.count_unleased(leaf, Violation::Claim),
-            Some(rival) if is_refused => {
+            Some(occupant) if is_refused => {
                 grants.count_unleased(leaf, Violation::Claim);
-                self.doubt(rival, leaf, client);
+                self.doubt(occupant, leaf, client);
             }
-            Some(rival) => blame(leaf, client, rival.leaf, shared),
+            Some(occupant) => blame(leaf, client, occupant.leaf, shared),
             None => {
                 _ = grants.refuses(
                     leaf,

@@ -60,7 +60,8 @@ impl Offsets {
     /// Forgets all records. Returns where to read them again, and `others` too.
     pub(super) fn restart(&mut self, others: impl Iterator<Item = Taken>) -> Positions {
         let Self { taken, left_at: mut first, .. } = std::mem::take(self);
-        for Taken { place: (partition, at), .. } in taken.into_values().map(|it| it.0).chain(others)
+        for Taken { place: (partition, at), .. } in
+            taken.into_values().map(|(it, _)| it).chain(others)
         {
             first.entry(partition).and_modify(|it| *it = at.min(*it)).or_insert(at);
         }

@@ -72,6 +72,34 @@ pub(super) struct Force {
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
+pub(super) struct Mixed {
+    /// Also beside a node of an earlier release, which cancels the queued executions of its clients.
+    #[serde(default)]
+    force: bool,
+}
+
+impl Mixed {
+    /// The job to resume or retry. A node of an earlier release never lifts a stop.
+    pub(super) fn job(
+        &self,
+        admin: &Admin,
+        overview: Overview,
+        id: &str,
+    ) -> Result<JobState, ApiError> {
+        let (earlier, state) = (overview.earlier_peer, named(overview, id)?);
+        let Some(key) = earlier.filter(|_| state.has_stopped() && !self.force) else {
+            return Ok(state);
+        };
+        Err(conflict(format!(
+            "{} runs an earlier release, which would cancel this job for its clients: upgrade it, \
+             or use force",
+            admin.member_name(key).as_deref().unwrap_or("a node")
+        )))
+    }
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 struct StatusQuery {
     /// Such as `FAILED`.
     #[param(value_type = Option<String>)]
@@ -236,14 +264,14 @@ fn name_for<'a>(spec: &Spec, file: &'a Manifest) -> Result<&'a str, ApiError> {
 }
 
 /// Let a job go on that has stopped; its results so far no longer count for its failure rate
-#[utoipa::path(post, path = "/api/v1/jobs/{id}/resume", tag = "jobs", params(("id" = String, Path)),
+#[utoipa::path(post, path = "/api/v1/jobs/{id}/resume", tag = "jobs", params(("id" = String, Path), Mixed),
     responses((status = OK, body = JobAnswer)))]
-async fn resume(State(admin): Shared, Path(id): Path<String>) -> Saved {
-    let state = named(admin.things_overview().await?, &id)?;
+async fn resume(State(admin): Shared, Path(id): Path<String>, Query(mixed): Query<Mixed>) -> Saved {
+    let state = mixed.job(&admin, admin.things_overview().await?, &id)?;
     if state.status() != "STOPPED" {
         return Err(conflict(format!("the job is {}", state.status())));
     }
-    amend(&admin, &state.job, Amendment::Resume(state.job.spec.round.saturating_add(1))).await
+    amend(&admin, &state.job, state.resumption()).await
 }
 
 /// Change the share of the things that get a job

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use utoipa::{IntoParams, ToSchema};
 use verge_broker_core::things::ThingService;
-use verge_model::{NodeId, UnixMillis};
+use verge_model::{NodeId, NodeKey, UnixMillis};
 use verge_runtime::clock::rfc3339;
 use verge_service::admin::guard::{Caller, Standing};
 use verge_service::admin::metrics::Families;
@@ -102,6 +102,12 @@ impl Admin {
         crate::admin::answer_of(answer).await
     }
 
+    fn member_name(&self, key: NodeKey) -> Option<String> {
+        let mesh = self.mesh.load();
+        let mut names = mesh.members.iter().map(|it| &it.node_id);
+        names.find(|it| it.parse().is_ok_and(|it: NodeId| it.key() == key)).cloned()
+    }
+
     /// Answers with `own` if this node has all documents, and else asks a replica.
     async fn at_replica(
         &self,
@@ -114,13 +120,8 @@ impl Admin {
         }
         let is_peer =
             request.extensions().get::<Caller>().is_some_and(|it| it.standing == Standing::Peer);
-        let (mesh, key) = (self.mesh.load_full(), overview.replicas.first().filter(|_| !is_peer));
-        match mesh
-            .members
-            .iter()
-            .find(|it| it.node_id.parse().is_ok_and(|it: NodeId| Some(&it.key()) == key))
-        {
-            Some(replica) => self.forward(&replica.node_id, request).await,
+        match overview.replicas.first().filter(|_| !is_peer).and_then(|it| self.member_name(*it)) {
+            Some(replica) => self.forward(&replica, request).await,
             None => Err(ApiError::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "no node with all shadows and jobs is in reach",

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use verge_model::ClientKey;
 
 use super::execution::MINUTES_MAX;
-use super::stop::StopNames;
+use super::stop::{Resumption, StopNames};
 use crate::topic::{is_name, is_thing, split};
 
 /// A job's setting is this and its key.
@@ -48,9 +48,9 @@ pub struct Spec {
     pub is_forced: bool,
     /// In milliseconds since 1970.
     pub created_at: u64,
-    /// How often it was resumed.
+    /// The last one.
     #[serde(skip)]
-    pub round: u32,
+    pub(crate) resumption: Resumption,
 }
 
 /// A change of a job. Each kind is a setting of its own, `KEY/NAME`, so that none undoes a cancellation
@@ -64,8 +64,8 @@ pub enum Amendment {
     Cancel,
     /// That and [`Spec::is_forced`].
     Force,
-    /// [`Spec::round`]. It lifts the stop of the round before.
-    Resume(u32),
+    /// Lifts a stop. [`JobState::resumption`](crate::view::JobState::resumption) makes it.
+    Resume(Resumption),
 }
 
 /// Why a job is refused.
@@ -125,7 +125,7 @@ impl Job {
                 Some(count) => ranks.iter().copied().take(count).next_back(),
                 None => ((u128::from(percent) << 64) / 100).checked_sub(1).map(|it| it as u64),
             });
-        Ok(Self { stop: StopNames::new(&key, spec.round), key, spec, rank_max })
+        Ok(Self { stop: StopNames::new(&key, spec.resumption.round), key, spec, rank_max })
     }
 
     /// What things and operators call it.
@@ -178,7 +178,7 @@ impl Amendment {
             Self::Percent(now, earlier) => (spec.percent, spec.earlier_percent) = (now, earlier),
             Self::Cancel => spec.is_canceled = true,
             Self::Force => (spec.is_canceled, spec.is_forced) = (true, true),
-            Self::Resume(round) => spec.round = round,
+            Self::Resume(resumption) => spec.resumption = resumption,
         }
     }
 }

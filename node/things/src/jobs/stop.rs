@@ -23,13 +23,30 @@ pub(crate) enum Stop {
     Provisional,
 }
 
+/// How many executions have finished, as the failure rate groups them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Results {
+    failed: u64,
+    timed_out: u64,
+    succeeded: u64,
+}
+
+/// The start of a job's round.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Resumption {
+    pub(crate) round: u32,
+    /// What the operator saw.
+    results: Results,
+}
+
 /// The results of earlier rounds, which do not count again.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Baseline {
     pub(crate) round: u32,
-    failed: u64,
-    timed_out: u64,
-    succeeded: u64,
+    results: Results,
+    /// Those that this replica has yet to get, since it was away or restored.
+    awaited: Results,
 }
 
 impl StopNames {
@@ -44,32 +61,55 @@ impl StopNames {
     }
 }
 
-impl Baseline {
-    pub(crate) fn of(round: u32, tally: &Tally) -> Self {
+impl Results {
+    fn of(tally: &Tally) -> Self {
         Self {
-            round,
             failed: tally[Status::Failed] + tally[Status::Rejected],
             timed_out: tally[Status::TimedOut],
             succeeded: tally[Status::Succeeded],
         }
     }
 
-    /// A retry takes a failure out of the counts, and so out of the baseline.
-    pub(crate) fn lowered_to(self, tally: &Tally) -> Self {
-        let now = Self::of(self.round, tally);
+    fn combine(self, other: Self, by: impl Fn(u64, u64) -> u64) -> Self {
         Self {
-            round: self.round,
-            failed: self.failed.min(now.failed),
-            timed_out: self.timed_out.min(now.timed_out),
-            succeeded: self.succeeded.min(now.succeeded),
+            failed: by(self.failed, other.failed),
+            timed_out: by(self.timed_out, other.timed_out),
+            succeeded: by(self.succeeded, other.succeeded),
         }
+    }
+
+    fn without(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_sub)
+    }
+}
+
+impl Resumption {
+    /// The one after this.
+    pub(crate) fn next(self, tally: &Tally) -> Self {
+        Self { round: self.round.saturating_add(1), results: Results::of(tally) }
+    }
+}
+
+impl Baseline {
+    /// For a node that has these counts when it learns of a resumption. A unit only ever has a part.
+    pub(crate) fn new(resumption: Resumption, tally: &Tally, is_replica: bool) -> Self {
+        let results = Results::of(tally);
+        let expected = if is_replica { resumption.results } else { results };
+        Self { round: resumption.round, results, awaited: expected.without(results) }
+    }
+
+    /// Takes in the awaited results that have come. A retry takes a failure out of the counts, and so
+    /// out of the baseline.
+    pub(crate) fn following(self, tally: &Tally) -> Self {
+        let expected = self.results.combine(self.awaited, u64::saturating_add);
+        let results = expected.combine(Results::of(tally), u64::min);
+        Self { results, awaited: self.awaited.without(results.without(self.results)), ..self }
     }
 
     /// Failures come sooner than successes, so the rate is of all that have started.
     pub(crate) fn judge(self, spec: &Spec, tally: &Tally) -> Option<Stop> {
-        let (now, before) = (Self::of(self.round, tally), self.lowered_to(tally));
-        let (failed, timed_out) = (now.failed - before.failed, now.timed_out - before.timed_out);
-        let succeeded = now.succeeded - before.succeeded;
+        let Results { failed, timed_out, succeeded } =
+            Results::of(tally).without(self.following(tally).results);
         let started = failed + timed_out + succeeded + tally[Status::InProgress];
         let percent = u64::from(spec.stop_percent?);
         let reaches = |failures: u64| {
@@ -104,10 +144,26 @@ mod tests {
         assert_eq!(first.judge(&spec, &tally(0, 4, 0, 0)), None);
         assert_eq!(first.judge(&spec, &tally(80, 20, 0, 0)), Some(Stop::Firm));
         assert_eq!(first.judge(&spec, &tally(80, 10, 10, 0)), Some(Stop::Provisional));
-        let second = Baseline::of(1, &tally(0, 20, 0, 80));
+        let before = tally(0, 20, 0, 80);
+        let second = Baseline::new(Resumption::default().next(&before), &before, true);
         assert_eq!(second.judge(&spec, &tally(0, 24, 0, 80)), None);
         assert_eq!(second.judge(&spec, &tally(0, 25, 0, 80)), Some(Stop::Firm));
-        let retried = second.lowered_to(&tally(0, 0, 0, 80));
+        let retried = second.following(&tally(0, 0, 0, 80));
         assert_eq!(retried.judge(&spec, &tally(15, 5, 0, 80)), Some(Stop::Firm));
+    }
+
+    #[test]
+    fn results_from_before_a_resumption_do_not_count_when_they_reach_a_replica_after_it() {
+        let spec = Spec { stop_percent: Some(20), stop_after: 1, ..Spec::default() };
+        let resumption = Resumption::default().next(&tally(0, 20, 0, 0));
+        let late = Baseline::new(resumption, &tally(0, 5, 0, 0), true);
+        let late = late.following(&tally(0, 12, 0, 0));
+        assert_eq!(late.judge(&spec, &tally(0, 20, 0, 0)), None);
+        assert_eq!(late.judge(&spec, &tally(0, 21, 0, 0)), Some(Stop::Firm));
+        let retried = late.following(&tally(0, 20, 0, 0)).following(&Tally::default());
+        let unit = Baseline::new(resumption, &Tally::default(), false);
+        for baseline in [retried, unit] {
+            assert_eq!(baseline.judge(&spec, &tally(0, 1, 0, 0)), Some(Stop::Firm));
+        }
     }
 }

@@ -206,8 +206,7 @@ impl Mesh {
         let firm = hello.stopped.iter().map(|it| it.trim_end_matches('?').to_owned()).collect();
         let for_earlier = Hello { stopped: firm, ..hello.clone() };
         for (key, peer) in &mut self.peers {
-            let is_earlier = peer.hello.is_some() && !peer.exchange.is_understood;
-            let hello = if is_earlier { &for_earlier } else { hello };
+            let hello = if peer.is_earlier() { &for_earlier } else { hello };
             if peer.told.as_ref() != Some(hello) {
                 peer.told = Some(hello.clone());
                 outputs.push_back(Output::Send(*key, Frame::Hello(hello.clone()).encode()));

@@ -52,7 +52,7 @@ impl Stops {
         let (mut has_changed, mut failing_since) = (false, std::mem::take(&mut self.failing_since));
         for job in jobs.all.values().filter(|it| it.spec.stop_percent.is_some()) {
             if mesh.is_current || !mesh.is_replica {
-                keep_baseline(job, table)?;
+                keep_baseline(job, mesh.is_replica, table)?;
             }
             let was_stopped = table.head.is_stopped(job);
             if was_stopped && !self.seen.contains(&job.stop.firm) {
@@ -104,7 +104,7 @@ impl Stops {
 /// What this node's own counts say of a job.
 pub(super) fn by_counts(job: &Job, table: &Table) -> Option<Stop> {
     let tally = table.head.tallies.get(&job.key)?;
-    let baseline = match job.spec.round {
+    let baseline = match job.spec.resumption.round {
         0 => Baseline::default(),
         round => {
             table.get(&baseline_key(&job.key)).ok()?.filter(|it: &Baseline| it.round == round)?
@@ -118,16 +118,17 @@ pub(super) fn baseline_key(job: &str) -> Vec<u8> {
 }
 
 /// Each node notes the counts that it has when it learns that a job was resumed.
-fn keep_baseline(job: &Job, table: &mut Table) -> Result<(), StoreError> {
-    if job.spec.round == 0 {
+fn keep_baseline(job: &Job, is_replica: bool, table: &mut Table) -> Result<(), StoreError> {
+    let resumption = job.spec.resumption;
+    if resumption.round == 0 {
         return Ok(());
     }
     // The entry also has the baseline removed with its job.
     let tally = *table.head.tallies.entry(job.key.clone()).or_default();
     let stored = table.get::<Baseline>(&baseline_key(&job.key))?;
-    let wanted = match stored.filter(|it| it.round == job.spec.round) {
-        Some(baseline) => baseline.lowered_to(&tally),
-        None => Baseline::of(job.spec.round, &tally),
+    let wanted = match stored.filter(|it| it.round == resumption.round) {
+        Some(baseline) => baseline.following(&tally),
+        None => Baseline::new(resumption, &tally, is_replica),
     };
     if stored != Some(wanted) {
         table.set(baseline_key(&job.key), &wanted);

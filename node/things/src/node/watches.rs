@@ -47,11 +47,9 @@ pub(super) struct Watches {
 
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    /// With their roles.
-    clients: Vec<(u64, Vec<String>)>,
+    clients: Vec<Client>,
     requests: VecDeque<Request>,
-    /// The peers that were asked, and their answers.
-    asked: Vec<(NodeKey, Option<Coverage>)>,
+    asked: Vec<Asked>,
     /// What a unit's fetch has brought, until it is done.
     pub(super) listing: Option<Box<Listing>>,
     fetch: Fetch,
@@ -68,8 +66,20 @@ pub(super) struct Watch {
     has_had_client: bool,
     /// The number of the [round](super::rounds) that everything waits for.
     check: Option<u64>,
-    /// The uptime at which a replica last vouched for the documents.
+    /// The uptime at which a replica last confirmed the documents.
     confirmed_at: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Client {
+    id: u64,
+    roles: Vec<String>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Asked {
+    peer: NodeKey,
+    answer: Option<Coverage>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -138,11 +148,11 @@ impl Watches {
 
     pub(super) fn set_client(&mut self, thing: &str, client: u64, roles: Option<Vec<String>>) {
         let watch = self.touch(thing);
-        if watch.clients.extract_if(.., |it| it.0 == client).count() == 0 && roles.is_some() {
+        if watch.clients.extract_if(.., |it| it.id == client).count() == 0 && roles.is_some() {
             (watch.fetch, watch.has_new_client, watch.has_had_client) = (Fetch::Wanted, true, true);
             watch.telling.doubt();
         }
-        watch.clients.extend(roles.map(|it| (client, it)));
+        watch.clients.extend(roles.map(|roles| Client { id: client, roles }));
         watch.is_reviewed = false;
     }
 
@@ -165,7 +175,7 @@ impl Watches {
     }
 
     pub(super) fn forget(&mut self, peer: NodeKey) {
-        self.all.values_mut().for_each(|it| it.asked.retain(|it| it.0 != peer));
+        self.all.values_mut().for_each(|it| it.asked.retain(|it| it.peer != peer));
         self.review_all();
     }
 
@@ -182,8 +192,8 @@ impl Watches {
             }
             watch.confirmed_at = Some(uptime);
         }
-        let asked = watch.asked.iter_mut().find(|it| it.0 == peer);
-        asked.into_iter().for_each(|it| it.1 = Some(coverage));
+        let asked = watch.asked.iter_mut().find(|it| it.peer == peer);
+        asked.into_iter().for_each(|it| it.answer = Some(coverage));
         self.review(thing);
     }
 
@@ -208,15 +218,15 @@ impl Watches {
         if !mesh.is_replica && watch.is_known && (watch.has_had_client || watch.is_current()) {
             self.copies.note_left(thing, uptime);
         }
-        for (key, _) in watch.asked {
-            mesh.peers.entry(key).and_modify(|it| _ = it.asks.insert(thing.into(), false));
+        for Asked { peer, .. } in watch.asked {
+            mesh.peers.entry(peer).and_modify(|it| _ = it.asks.insert(thing.into(), false));
         }
     }
 
     pub(super) fn due_at(&self) -> Millis {
         match self.wants_review || self.due.len() + self.unreviewed.len() > 0 {
             true => Millis(0),
-            false => self.timers.first().map_or(Millis(u64::MAX), |it| it.0),
+            false => self.timers.first().map_or(Millis(u64::MAX), |(at, _)| *at),
         }
     }
 
@@ -228,8 +238,8 @@ impl Watches {
                 self.unreviewed.push(thing.clone());
             }
         }
-        while self.timers.first().is_some_and(|it| it.0 <= now) {
-            self.timers.pop_first().into_iter().for_each(|it| self.due.push(it.1));
+        while self.timers.first().is_some_and(|(at, _)| *at <= now) {
+            self.timers.pop_first().into_iter().for_each(|(_, thing)| self.due.push(thing));
         }
         self.turns = (self.turns + 1) % 4;
         (self.turns == 0)
@@ -298,7 +308,7 @@ impl Watch {
     }
 
     pub(super) fn is_current(&self) -> bool {
-        self.asked.iter().any(|(_, answer)| *answer == Some(Coverage::Current))
+        self.asked.iter().any(|it| it.answer == Some(Coverage::Current))
     }
 
     pub(super) fn has_client_left(&self) -> bool {
@@ -310,11 +320,11 @@ impl Watch {
     }
 
     pub(super) fn awaits(&self, peer: NodeKey) -> bool {
-        self.asked.contains(&(peer, None))
+        self.asked.contains(&Asked { peer, answer: None })
     }
 
     pub(super) fn roles(&self) -> Vec<String> {
-        self.clients.iter().flat_map(|it| it.1.clone()).collect()
+        self.clients.iter().flat_map(|it| it.roles.clone()).collect()
     }
 
     /// Whether a client may have missed the delta of a change that arrives now.
@@ -347,8 +357,8 @@ impl Watch {
             self.doubt(0, table);
         }
         if is_new || mesh.is_current {
-            for (key, _) in self.asked.drain(..) {
-                mesh.peers.entry(key).and_modify(|it| _ = it.asks.insert(thing.into(), false));
+            for Asked { peer, .. } in self.asked.drain(..) {
+                mesh.peers.entry(peer).and_modify(|it| _ = it.asks.insert(thing.into(), false));
             }
         }
         if mesh.is_current {
@@ -358,13 +368,13 @@ impl Watch {
         let homes = mesh.homes.clone();
         self.ask(thing, mesh, |key| homes.is_empty() || homes.contains(key));
         let Fetch::Since(since) = self.fetch else { return false };
-        let best = self.asked.iter().filter_map(|it| it.1).max();
+        let best = self.asked.iter().filter_map(|it| it.answer).max();
         if best < Some(Coverage::Current)
             && (since + REPLICA_WAIT <= now || !homes.iter().any(|it| self.awaits(*it)))
         {
             self.ask(thing, mesh, |_| true);
         }
-        let is_open = mesh.is_settling || self.asked.iter().any(|it| it.1.is_none());
+        let is_open = mesh.is_settling || self.asked.iter().any(|it| it.answer.is_none());
         let has_copy =
             || mesh.is_replica && table.head.is_filled || copies.can_be_current(thing, table);
         self.is_known = self.is_known || best >= Some(Coverage::Cached) || has_copy();
@@ -378,10 +388,10 @@ impl Watch {
 
     fn ask(&mut self, thing: &str, mesh: &mut Mesh, is_wanted: impl Fn(&NodeKey) -> bool) {
         for (key, peer) in
-            mesh.peers.iter_mut().filter(|it| it.1.hello.is_some() && is_wanted(it.0))
+            mesh.peers.iter_mut().filter(|(key, peer)| peer.hello.is_some() && is_wanted(key))
         {
-            if self.asked.iter().all(|it| it.0 != *key) {
-                self.asked.push((*key, None));
+            if self.asked.iter().all(|it| it.peer != *key) {
+                self.asked.push(Asked { peer: *key, answer: None });
                 peer.asks.insert(thing.into(), true);
             }
         }

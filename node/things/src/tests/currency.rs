@@ -87,7 +87,9 @@ fn of_the_requests_with_one_version_at_any_nodes_one_is_accepted() {
                 mesh.nodes[node].things.request(request, Millis(mesh.now));
             }
             mesh.wait(1_000);
-            let count = |end: &str| mesh.published.iter().filter(|it| it.1.ends_with(end)).count();
+            let count = |end: &str| {
+                mesh.published.iter().filter(|(_, topic, _)| topic.ends_with(end)).count()
+            };
             assert_eq!([count("accepted"), count("rejected")], [1, version], "{regionals}");
         }
     }

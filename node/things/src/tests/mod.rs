@@ -137,7 +137,8 @@ impl Mesh {
                         }
                     }
                 }
-                while let Some((_, to, frame)) = node.sent.pop_front_if(|it| it.0 <= self.now) {
+                while let Some((_, to, frame)) = node.sent.pop_front_if(|(at, ..)| *at <= self.now)
+                {
                     frames.push((to, (node.key, frame)));
                 }
             }

@@ -20,6 +20,11 @@ fn told(mesh: &mut Mesh, node: usize, thing: &str) -> Value {
     all.iter().map(|it| it["execution"]["jobId"].clone()).collect()
 }
 
+fn resume(mesh: &mut Mesh) {
+    let resumption = mesh.nodes[0].things.overview().jobs[0].resumption();
+    mesh.set("j/1/resume", Some(resumption));
+}
+
 /// A regional node, and a unit with the things `a` to `d`, of which the first two have failed.
 fn stopped() -> Mesh {
     let mut mesh = Mesh::new(1, 1);
@@ -38,12 +43,28 @@ fn a_stop_is_a_pause_and_the_next_round_has_its_own_rate() {
     assert_eq!((status(&mesh, 1), mesh.count(Status::Queued)), ("STOPPED", 2));
     assert_eq!(finish(&mut mesh, 1, "c", "IN_PROGRESS")["code"], "RequestThrottled");
     assert!(!is_offered(&mut mesh, 1, "c"));
-    mesh.set("j/1/resume", Some(Amendment::Resume(1)));
+    resume(&mut mesh);
     assert_eq!(told(&mut mesh, 1, "c"), json!([null, "j"]));
     finish(&mut mesh, 1, "c", "FAILED");
     assert_eq!(status(&mesh, 0), "IN_PROGRESS");
     finish(&mut mesh, 1, "d", "FAILED");
     assert_eq!([0, 1].map(|it| status(&mesh, it)), ["STOPPED"; 2]);
+}
+
+#[test]
+fn a_regional_node_that_has_missed_the_failures_does_not_undo_a_resumption() {
+    let mut mesh = Mesh::new(2, 1);
+    mesh.issue("j/1", Some(Spec { stop_percent: Some(50), ..Spec::default() }));
+    ["a", "b", "c", "d"].into_iter().for_each(|it| mesh.connect(2, it));
+    mesh.split(&[1]);
+    ["a", "b"].into_iter().for_each(|it| drop(finish(&mut mesh, 2, it, "FAILED")));
+    resume(&mut mesh);
+    mesh.split(&[]);
+    mesh.wait(100_000);
+    assert_eq!([0, 1, 2].map(|it| status(&mesh, it)), ["IN_PROGRESS"; 3]);
+    mesh.split(&[0]);
+    ["c", "d"].into_iter().for_each(|it| drop(finish(&mut mesh, 2, it, "FAILED")));
+    assert_eq!(status(&mesh, 1), "STOPPED");
 }
 
 #[test]
@@ -182,8 +203,9 @@ fn no_node_without_its_client_tells_a_thing_of_a_job_for_a_role() {
     let delayed = mesh.request("car/jobs/start-next", "");
     mesh.nodes[1].things.request(delayed, Millis(mesh.now));
     mesh.wait(500);
-    let notices = Vec::from_iter(mesh.published.iter().filter(|it| it.1.contains("notify")));
-    assert!(notices.iter().all(|it| !it.2.to_string().contains("jobId")), "{notices:?}");
+    let notices =
+        Vec::from_iter(mesh.published.iter().filter(|(_, topic, _)| topic.contains("notify")));
+    assert!(notices.iter().all(|(.., body)| !body.to_string().contains("jobId")), "{notices:?}");
     assert_eq!(mesh.nodes[0].things.overview().jobs[1].count(Status::Queued), 1);
 }
 
