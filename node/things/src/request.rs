@@ -62,6 +62,8 @@ pub(crate) struct Checks {
     pub(crate) claimed: Option<u64>,
     /// Set for a result that was taken by a node that was not current, and is applied once it is.
     pub(crate) fit: Option<Fit>,
+    /// The uptime at which a kept result came, which no step of the clock changes.
+    pub(crate) came_at: Option<i64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

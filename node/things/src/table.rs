@@ -30,12 +30,13 @@ use verge_storage::{Batch, Family, Op, Store, StoreError};
 
 use crate::Job;
 use crate::jobs::execution::{Execution, Tally};
+use crate::jobs::stop::Baseline;
 use crate::shadow::Shadow;
 
 pub(crate) const DOCUMENTS: &[u8] = meta::THING_DOCUMENTS.prefix;
 pub(crate) const SHADOWS: &[u8] = b"thing/rs";
 const EXECUTIONS: &[u8] = b"thing/rx";
-pub(crate) const BASELINES: &[u8] = b"thing/b";
+const BASELINES: &[u8] = b"thing/b";
 pub(crate) const CHANGES: &[u8] = b"thing/c";
 pub(crate) const DEADLINES: &[u8] = b"thing/d";
 pub(crate) const COPIES: &[u8] = b"thing/k";
@@ -98,6 +99,8 @@ pub(crate) struct Table {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) run: u64,
     pub(crate) now: UnixMillis,
+    /// By how many milliseconds the replicas' clock is ahead of that.
+    pub(crate) clock_offset: i64,
     /// The milliseconds for which the node has run, over all its starts. No clock can step it.
     pub(crate) uptime: u64,
     stepped_at: Option<Millis>,
@@ -214,6 +217,7 @@ impl Table {
             store,
             run,
             now: UnixMillis(0),
+            clock_offset: 0,
             uptime: head.uptime,
             stepped_at: None,
             read_bytes: 0.into(),
@@ -228,6 +232,11 @@ impl Table {
         self.now = now.wall;
         self.uptime +=
             self.stepped_at.replace(now.mono).map_or(0, |it| now.mono.0.saturating_sub(it.0));
+    }
+
+    /// The time for executions, which nodes compare.
+    pub(crate) fn common_time(&self) -> UnixMillis {
+        UnixMillis(self.now.0.saturating_add_signed(self.clock_offset))
     }
 
     pub(crate) fn get<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StoreError> {
@@ -277,6 +286,13 @@ impl Table {
         is_news: bool,
     ) {
         self.remove(key, old);
+        if let (Key::Execution { job, .. }, Some(old)) = (key, old)
+            && let (Document::Execution(old), Document::Execution(new)) = (&old.document, &document)
+            && old.attempt() < new.attempt()
+            && let Ok(Some(baseline)) = self.get::<Baseline>(&baseline_key(job))
+        {
+            self.set(baseline_key(job), &baseline.after_retry_of(old.status));
+        }
         let seq = if is_news { self.head.next_seq(self.run) } else { old.map_or(0, |it| it.seq) };
         let due = [0, 1].map(|at| {
             let timer = document.timers()[at]?;
@@ -374,6 +390,10 @@ impl Table {
         }
         self.changed.clear();
     }
+}
+
+pub(crate) fn baseline_key(job: &str) -> Vec<u8> {
+    [BASELINES, job.as_bytes()].concat()
 }
 
 pub(crate) fn numbered(prefix: &[u8], number: u64) -> Vec<u8> {

@@ -74,6 +74,8 @@ impl ThingDriver {
         let Self { core, shared, has_members: true, .. } = self else {
             return ThingTurn::default();
         };
+        let offset = core.clock_source().and_then(|it| shared.peer_clocks.offset(it));
+        core.set_clock_offset(offset.unwrap_or(0));
         let mut mail =
             ThingTurn { due: core.step(now, shared.storage.is_refusing()), ..<_>::default() };
         *shared.things.overview.lock() = core.overview().into();

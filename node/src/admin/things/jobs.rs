@@ -224,7 +224,8 @@ async fn add(State(admin): Shared, Body(new): Body<NewJob>) -> Saved {
     (spec.stop_percent, spec.stop_after) = (new.stop_percent, new.stop_after.unwrap_or(1));
     if let Some((id, it)) = new.file.map(|it| admin.manifest(&it)).transpose()? {
         spec.file = Some(id.to_string());
-        let file = json!({"sha256": spec.file, "name": name_for(&spec, &it)?, "bytes": it.bytes, "path": format!("/files/{id}")});
+        let name = name_for(&spec, &it)?.or(spec.file.as_deref());
+        let file = json!({"sha256": spec.file, "name": name, "bytes": it.bytes, "path": format!("/files/{id}")});
         if spec.document.insert("file".into(), file).is_some() {
             return Err(ApiError::invalid(
                 "document: with a file it cannot have the field \"file\"",
@@ -245,8 +246,9 @@ async fn add(State(admin): Shared, Body(new): Body<NewJob>) -> Saved {
     save(&admin, &job, "", &job.spec).await
 }
 
-/// What a job's things are told that its file is called. A tenant never learns another's name for it.
-fn name_for<'a>(spec: &Spec, file: &'a Manifest) -> Result<&'a str, ApiError> {
+/// What a job's things are told that its file is called. `None` if tenants differ in that, so that
+/// none learns another's name for it.
+fn name_for<'a>(spec: &Spec, file: &'a Manifest) -> Result<Option<&'a str>, ApiError> {
     let of_things = spec.things.iter().map(|it| &it[..it.rfind('/').map_or(0, |at| at + 1)]);
     let mountpoints: BTreeSet<&str> =
         of_things.chain(spec.role.as_ref().map(|_| &*spec.mountpoint)).collect();
@@ -259,8 +261,10 @@ fn name_for<'a>(spec: &Spec, file: &'a Manifest) -> Result<&'a str, ApiError> {
             ))
         })?);
     }
-    let first = names.first().copied().unwrap_or(&file.name);
-    Ok(if names.len() > 1 { first.rsplit('/').next().unwrap_or(first) } else { first })
+    if names.len() > 1 {
+        names = names.into_iter().filter_map(|it| it.rsplit('/').next()).collect();
+    }
+    Ok(names.first().copied().filter(|_| names.len() == 1))
 }
 
 /// Let a job go on that has stopped; its results so far no longer count for its failure rate

@@ -38,7 +38,7 @@ pub enum Status {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tally([u64; Status::ALL.len()]);
 
-/// Times are in seconds since 1970.
+/// Times are in seconds since 1970, by the replicas' clock.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Execution {
     pub(crate) version: u32,
@@ -97,11 +97,11 @@ impl Execution {
         let of_attempt = [self, other].into_iter().filter(|it| it.attempt() == further.attempt());
         let refused = of_attempt.filter_map(|it| it.refused).max();
         let mut both = Self { refused, ..further.clone() };
-        // A node with an old copy takes a result for the attempt that it knows.
+        // A node with an old copy takes a result for the attempt that it knows, also after the next has started.
         let is_misplaced = |it: &&Self| {
             it.attempt() < both.attempt()
                 && it.status > Status::TimedOut
-                && it.updated_at > both.queued_at
+                && Some(it.updated_at) > both.started_at
         };
         let result =
             both.refused.or([self, other].into_iter().find(is_misplaced).map(|it| it.status));

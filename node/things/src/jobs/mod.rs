@@ -52,6 +52,11 @@ impl Jobs {
         Ok(())
     }
 
+    /// Whether a deleted job had this id.
+    pub(crate) fn is_reused(&self, id: &str) -> bool {
+        self.deleted.iter().any(|key| id_of(key) == id)
+    }
+
     /// The jobs in force. Of two that issuers gave the same id at once, that is the later.
     pub(crate) fn current(&self) -> impl Iterator<Item = &Arc<Job>> {
         BTreeMap::from_iter(self.all.values().map(|it| (it.id(), it))).into_values()

@@ -42,7 +42,7 @@ struct Entry {
 
 impl<'a> Executions<'a> {
     pub(crate) fn load(thing: &'a str, jobs: &Jobs, table: &Table) -> Result<Self, StoreError> {
-        let (secs, all, told) = (table.now.0 / 1_000, BTreeMap::new(), Vec::new());
+        let (secs, all, told) = (table.common_time().0 / 1_000, BTreeMap::new(), Vec::new());
         let mut this = Self { thing, secs, all, told, knows_roles: false };
         for job in jobs.current() {
             if let Some(execution) =
@@ -76,8 +76,11 @@ impl<'a> Executions<'a> {
         self.all.values().filter(|it| it.is_withheld()).map(|it| it.job.key.clone()).collect()
     }
 
-    pub(crate) fn has_pending(&self) -> bool {
-        !self.pending().is_empty()
+    /// Whether it has a pending execution, or one that the operator may have cancelled unknown to it.
+    pub(crate) fn are_worth_telling(&self) -> bool {
+        let is_spared =
+            |it: &Entry| it.execution.status == Status::Canceled && !it.job.spec.is_canceled;
+        !self.pending().is_empty() || self.all.values().any(is_spared)
     }
 
     /// Queues the jobs that are new to the thing, and cancels what belongs to a cancelled one.
@@ -108,9 +111,13 @@ impl<'a> Executions<'a> {
         self.offer(job, true);
         let entry = self.all.get_mut(job.id()).ok_or(Rejection::NoExecution)?;
         match entry.execution.status {
-            Status::Canceled => {}
+            Status::Canceled if !is_forced || entry.execution.started_at.is_some() => {}
             Status::InProgress if !is_forced => return Err(Rejection::Running),
-            Status::Queued | Status::InProgress => {
+            Status::Queued | Status::InProgress | Status::Canceled => {
+                // It may have started at a node that is cut off, and force ends it there too.
+                if is_forced {
+                    entry.execution.started_at.get_or_insert(self.secs);
+                }
                 entry.execution.advance(Status::Canceled, self.secs);
                 entry.is_changed = true;
             }

@@ -98,8 +98,21 @@ impl Baseline {
         Self { round: resumption.round, results, awaited: expected.without(results) }
     }
 
-    /// Takes in the awaited results that have come. A retry takes a failure out of the counts, and so
-    /// out of the baseline.
+    /// A retry takes a result out of the counts. It is taken for one of an earlier round while there
+    /// are any, so that it hides no failure of this one.
+    pub(crate) fn after_retry_of(mut self, status: Status) -> Self {
+        let count = match status {
+            Status::Failed | Status::Rejected => &mut self.results.failed,
+            Status::TimedOut => &mut self.results.timed_out,
+            // This node has missed its end.
+            Status::Queued | Status::InProgress => &mut self.awaited.failed,
+            Status::Canceled | Status::Succeeded => return self,
+        };
+        *count = count.saturating_sub(1);
+        self
+    }
+
+    /// Takes in the awaited results that have come, and leaves out those that were overturned.
     pub(crate) fn following(self, tally: &Tally) -> Self {
         let expected = self.results.combine(self.awaited, u64::saturating_add);
         let results = expected.combine(Results::of(tally), u64::min);

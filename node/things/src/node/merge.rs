@@ -149,9 +149,11 @@ impl Things {
             (Key::Execution { job, thing }, Document::Execution(theirs))
                 if !self.jobs.deleted.contains(job) && self.has_room_for(job) =>
             {
+                let updated_at = (theirs.updated_at.saturating_mul(1_000))
+                    .saturating_add_signed(self.table.clock_offset.saturating_neg());
                 // Only this node knows the thing's roles.
                 let has_roles = || self.jobs.all.values().any(|it| it.spec.role.is_some());
-                if is_served && (is_late(theirs.updated_at.saturating_mul(1_000)) || has_roles()) {
+                if is_served && (is_late(updated_at) || has_roles()) {
                     executions = self.executions(thing).ok();
                 }
                 let own = own.cloned().and_then(Document::into_execution).unwrap_or_default();

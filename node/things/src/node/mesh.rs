@@ -51,6 +51,8 @@ pub(super) struct Mesh {
     pub(super) is_settling: bool,
     /// The linked replicas that get this node's feed and watches.
     pub(super) homes: Vec<NodeKey>,
+    /// The nearest of them, or the last that was.
+    pub(super) last_home: Option<NodeKey>,
     /// How far any of them has stored the feed.
     pub(super) stored: u64,
     /// None of them stores its changes: they are cut off, paused or full.
@@ -72,6 +74,7 @@ impl Mesh {
             is_current: false,
             is_settling: true,
             homes,
+            last_home: None,
             stored: 0,
             is_unheard: true,
             waits_since: None,
@@ -196,6 +199,7 @@ impl Mesh {
         }
         self.homes = self.peers.iter().filter(|it| it.1.is_replica).map(|it| *it.0).collect();
         self.homes.sort_by_key(|it| (!self.peers[it].is_near, it.0 ^ self.node.0));
+        self.last_home = self.homes.first().copied().or(self.last_home);
         if !self.is_replica {
             self.homes.truncate(HOMES);
         }

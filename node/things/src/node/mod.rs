@@ -58,6 +58,9 @@ use crate::{Answer, Publication, Request};
 /// How long nothing is written after a commit has failed.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
+/// A smaller offset between clocks, in milliseconds, may be only the path's delay.
+const OFFSET_MIN: u64 = 1_000;
+
 /// The shadows and jobs of a node.
 pub struct Things {
     table: Table,
@@ -155,6 +158,19 @@ impl Things {
     #[doc(hidden)]
     pub fn screen_readers(&mut self, may_read: MayRead) {
         self.may_read = may_read;
+    }
+
+    /// The replica whose clock a unit uses for executions: its nearest, or the last that was.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn clock_source(&self) -> Option<NodeKey> {
+        self.mesh.last_home.filter(|_| !self.mesh.is_replica)
+    }
+
+    /// By how many milliseconds that clock is ahead of this node's.
+    #[doc(hidden)]
+    pub fn set_clock_offset(&mut self, millis: i64) {
+        self.table.clock_offset = if millis.unsigned_abs() > OFFSET_MIN { millis } else { 0 };
     }
 
     /// A peer may be allowed more of its watches now.

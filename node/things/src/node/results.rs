@@ -34,19 +34,32 @@ impl Things {
             let outcome = self.carry_out(request, is_known, news);
             return self.keep_result(request, known.as_ref(), outcome);
         };
-        let is_running = known.as_ref().is_some_and(|it| it.status == Status::InProgress);
-        let started_at = known.and_then(|it| it.started_at);
-        let is_for_it = match fit {
-            Fit::Any => true,
-            Fit::Running => is_running,
-            Fit::StartedBefore => is_running && started_at <= Some(request.received_at.0 / 1_000),
-        };
         if !(is_current && self.is_writable) {
-            self.unplaced.keep(request);
-        } else if is_for_it {
+            self.unplaced.keep(request, &self.table);
+        } else if self.is_for((request, fit), id, known.as_ref()) {
             return self.carry_out(request, is_known, news);
         }
         Ok(json!({}))
+    }
+
+    /// Whether a kept result is that of a job's present execution. After a retry, or for a new job with
+    /// an old id, it is only if that execution had begun when it came.
+    fn is_for(&self, (request, fit): (&Request, Fit), id: &str, now: Option<&Execution>) -> bool {
+        let Some(job) = self.jobs.current().find(|it| it.id() == id) else { return false };
+        if fit != Fit::Any && now.is_none_or(|it| it.status != Status::InProgress) {
+            return false;
+        }
+        let retry = now.filter(|it| it.attempt() > 1);
+        if retry.is_none() && !self.jobs.is_reused(id) {
+            return true;
+        }
+        let began = (now.and_then(|it| it.started_at).or(retry.map(|it| it.queued_at)))
+            .unwrap_or(job.spec.created_at / 1_000);
+        let uptime = self.table.uptime.cast_signed();
+        let age = uptime.abs_diff(request.checks.came_at.unwrap_or(uptime));
+        let came = self.table.common_time().0.saturating_sub(age) / 1_000;
+        // Within one second, a result that has ended an execution already is taken for that one's.
+        began < came || began == came && fit != Fit::StartedBefore
     }
 
     /// Keeps a result, unless it is wrong in itself.
@@ -66,10 +79,10 @@ impl Things {
             None | Some(_) => Fit::Running,
         };
         let is_kept = (is_premature || outcome.is_ok())
-            && self.unplaced.keep(&Request {
-                checks: Checks { fit: Some(fit), ..request.checks },
-                ..request.clone()
-            });
+            && self.unplaced.keep(
+                &Request { checks: Checks { fit: Some(fit), ..request.checks }, ..request.clone() },
+                &self.table,
+            );
         match outcome {
             Err(_) if is_kept => Ok(json!({})),
             outcome => outcome,
@@ -117,7 +130,7 @@ impl Things {
         if is_sure || !is_unknown(id) {
             return Err(Rejection::NoExecution);
         }
-        self.unplaced.keep(request).then(|| json!({})).ok_or(Rejection::Behind)
+        self.unplaced.keep(request, &self.table).then(|| json!({})).ok_or(Rejection::Behind)
     }
 }
 

@@ -76,6 +76,8 @@ enum Stage {
     New,
     /// Another replica has asked, so only units are.
     NewRelayed,
+    /// Only replicas are asked.
+    NewAmongReplicas,
     Gathering,
     /// It waits for one node, whose reply is the verdict.
     Deciding,
@@ -116,6 +118,11 @@ impl Rounds {
         claim: Option<Claim>,
     ) {
         self.all.push(Round { claim, ..Round::new(asker, vec![(thing, node)], Stage::New) });
+    }
+
+    /// The same for what the other replicas have themselves. It costs no unit anything.
+    pub(super) fn begin_among_replicas(&mut self, asker: Asker, thing: (String, NodeKey)) {
+        self.all.push(Round::new(asker, vec![thing], Stage::NewAmongReplicas));
     }
 
     pub(super) fn handle_question(
@@ -174,7 +181,7 @@ impl Rounds {
         let mut pass = Pass { mesh, outputs, now, drafts: BTreeMap::new() };
         let mut ended = Vec::new();
         for mut round in std::mem::take(&mut self.all) {
-            if matches!(round.stage, Stage::New | Stage::NewRelayed) {
+            if matches!(round.stage, Stage::New | Stage::NewRelayed | Stage::NewAmongReplicas) {
                 self.start(&mut round, &unstored, &mut pass);
             }
             if round.is_waiting(&replies, &pass) || self.decide(&mut round, table, &mut pass) {
@@ -194,7 +201,8 @@ impl Rounds {
     }
 
     fn start(&mut self, round: &mut Round, unstored: &[Wait], pass: &mut Pass<'_>) {
-        let is_relayed = std::mem::replace(&mut round.stage, Stage::Gathering) == Stage::NewRelayed;
+        let stage = std::mem::replace(&mut round.stage, Stage::Gathering);
+        let is_relayed = stage == Stage::NewRelayed;
         if !pass.mesh.is_replica {
             return self.ask_home(round, pass);
         } else if self.all.len() >= ROUNDS_MAX {
@@ -202,13 +210,21 @@ impl Rounds {
         }
         round.until = pass.now + if is_relayed { RELAY_WAIT } else { GATHER_WAIT };
         round.waits.extend(unstored);
+        if stage == Stage::NewAmongReplicas {
+            for peer in pass.mesh.homes.clone() {
+                let id = pass.ask_for_changes(peer, None, &mut self.last_id);
+                round.waits.extend(id.map(|id| Wait::Reply(peer, id)));
+            }
+            return;
+        }
         for (thing, node) in &round.things {
             let hash = hash_of(thing);
             let watchers = self.watchers.range((hash, NodeKey(0))..=(hash, NodeKey(u64::MAX)));
             let units = watchers.map(|(_, peer)| *peer).filter(|it| !pass.mesh.homes.contains(it));
             let replicas = pass.mesh.homes.iter().copied().filter(|_| !is_relayed);
             for peer in Vec::from_iter(units.chain(replicas).filter(|it| it != node)) {
-                let id = pass.ask_for_changes(peer, (thing.clone(), *node), &mut self.last_id);
+                let id =
+                    pass.ask_for_changes(peer, Some((thing.clone(), *node)), &mut self.last_id);
                 round.waits.extend(id.map(|id| Wait::Reply(peer, id)));
             }
         }
@@ -297,7 +313,7 @@ impl Pass<'_> {
     fn ask_for_changes(
         &mut self,
         to: NodeKey,
-        thing: (String, NodeKey),
+        thing: Option<(String, NodeKey)>,
         last_id: &mut u64,
     ) -> Option<u64> {
         let exchange = &mut self.mesh.peers.get_mut(&to)?.exchange;
@@ -310,7 +326,7 @@ impl Pass<'_> {
             Draft { id: *last_id, things: Vec::new() }
         });
         let id = draft.id;
-        draft.things.push(thing);
+        draft.things.extend(thing);
         if draft.things.len() < THINGS_MAX {
             self.drafts.insert(to, draft);
         } else {

@@ -7,6 +7,7 @@ use verge_model::Millis;
 use verge_storage::StoreError;
 
 use super::rounds::Asker;
+use super::watches::Watch;
 use super::{Things, copies, stops};
 use crate::Status;
 use crate::frame::Claim;
@@ -30,8 +31,12 @@ impl Things {
             self.gather_for_new_client(&thing);
             let (is_ready, request) =
                 self.watches.advance(&thing, &mut self.mesh, &self.table, now);
-            if let Some(request) = request {
-                self.serve(request, is_ready);
+            match request {
+                Some(request) if self.must_ask_replicas(&request) => {
+                    self.ask_replicas(request, now)
+                }
+                Some(request) => self.serve(request, is_ready),
+                None => {}
             }
             if is_ready
                 && self.is_writable
@@ -56,6 +61,31 @@ impl Things {
             let asker = Asker::Own(self.watches.begin_check(thing, None));
             self.rounds.begin(asker, (thing.into(), self.mesh.node), None);
         }
+    }
+
+    /// A back end's write must follow the one that another replica has just accepted, whatever their
+    /// clocks say. One with `version` gathers anyway.
+    fn must_ask_replicas(&self, request: &Request) -> bool {
+        let Request { thing, operation, checks, .. } = request;
+        let may_lack_write = |watch: &Watch| {
+            (request.topic.is_none() || !watch.has_had_client)
+                && watch.replicas_asked_at <= request.queued_at
+        };
+        matches!(operation, Operation::Update(_) | Operation::Delete(_))
+            && self.mesh.is_replica
+            && !self.mesh.homes.is_empty()
+            && request.ticket.is_some()
+            && checks.verdict.is_none()
+            && self.watches.get(thing).is_some_and(may_lack_write)
+            && request.fields().is_ok_and(|it| !it.contains_key("version"))
+    }
+
+    fn ask_replicas(&mut self, mut request: Request, now: Millis) {
+        let thing = request.thing.clone();
+        request.checks.is_waiting = true;
+        let asker = Asker::Own(self.watches.begin_check(&thing, Some(request)));
+        self.watches.get_mut(&thing).into_iter().for_each(|it| it.replicas_asked_at = now);
+        self.rounds.begin_among_replicas(asker, (thing, self.mesh.node));
     }
 
     fn serve(&mut self, mut request: Request, is_known: bool) {
@@ -276,7 +306,7 @@ impl Things {
         if !std::mem::replace(&mut watch.is_reviewed, true) || is_due {
             let (mut telling, mut news) = (std::mem::take(&mut watch.telling), Vec::new());
             let outcome = self.with_jobs(thing, &mut news, |all| {
-                if telling.note_withheld(all.withheld()) || is_due && all.has_pending() {
+                if telling.note_withheld(all.withheld()) || is_due && all.are_worth_telling() {
                     all.notify_again();
                 }
             });

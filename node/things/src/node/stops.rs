@@ -15,7 +15,7 @@ use crate::Job;
 use crate::jobs::Jobs;
 use crate::jobs::stop::{Baseline, Stop, StopNames};
 use crate::peer::Peer;
-use crate::table::{BASELINES, Table};
+use crate::table::{Table, baseline_key};
 
 /// For so long after its start, a replica takes a stop from a unit. Otherwise no unit can stop a job.
 const RECOVERY: Duration = Duration::from_secs(600);
@@ -111,10 +111,6 @@ pub(super) fn by_counts(job: &Job, table: &Table) -> Option<Stop> {
         }
     };
     baseline.judge(&job.spec, tally)
-}
-
-pub(super) fn baseline_key(job: &str) -> Vec<u8> {
-    [BASELINES, job.as_bytes()].concat()
 }
 
 /// Each node notes the counts that it has when it learns that a job was resumed.

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use verge_model::Millis;
+use verge_model::{Millis, UnixMillis};
 
+use crate::request::{Checks, Fit};
+use crate::table::Table;
 use crate::{Operation, Request};
 
 /// Further ones are answered with "try again".
@@ -18,6 +20,9 @@ const KEPT_FOR: Duration = Duration::from_secs(600);
 
 /// The pause between attempts to apply those that wait for current documents.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// 2020. An earlier time is that of a clock that was not set yet.
+const CLOCK_SET_SINCE: UnixMillis = UnixMillis(1_577_836_800_000);
 
 #[derive(Debug, Default)]
 pub(super) struct Unplaced {
@@ -33,11 +38,17 @@ impl Unplaced {
     }
 
     /// Returns whether it is stored and has room.
-    pub(super) fn keep(&mut self, request: &Request) -> bool {
+    pub(super) fn keep(&mut self, request: &Request, table: &Table) -> bool {
         let bytes: usize = self.by_row.values().map(Request::payload_bytes).sum();
         let has_room = self.len() < RESULTS_MAX && bytes < BYTES_MAX;
         let Some(row) = request.row.clone().filter(|_| has_room) else { return false };
-        self.by_row.insert(row, Request { ticket: None, charge: None, ..request.clone() });
+        let age = match request.received_at {
+            at if at < CLOCK_SET_SINCE => 0,
+            at => table.now.0.saturating_sub(at.0),
+        };
+        let came_at = table.uptime.cast_signed().saturating_sub_unsigned(age);
+        let checks = Checks { came_at: request.checks.came_at.or(Some(came_at)), ..request.checks };
+        self.by_row.insert(row, Request { ticket: None, charge: None, checks, ..request.clone() });
         self.unsure_at = None;
         true
     }
@@ -52,7 +63,11 @@ impl Unplaced {
             it.checks.fit.is_none()
                 && matches!(&it.operation, Operation::Report(id) if is_known(id))
         };
-        self.by_row.extract_if(.., |_, it| is_placed(it)).map(|(_, request)| request).collect()
+        let fitted = |(_, it): (Bytes, Request)| Request {
+            checks: Checks { fit: Some(Fit::Any), ..it.checks },
+            ..it
+        };
+        self.by_row.extract_if(.., |_, it| is_placed(it)).map(fitted).collect()
     }
 
     /// Takes those that wait for current documents, which a replica may now have.
@@ -91,12 +106,14 @@ mod tests {
     #[test]
     fn a_result_waits_for_its_job_while_the_node_may_lack_it() {
         let mut unplaced = Unplaced::default();
+        let store = verge_storage::MemoryStore::new(&"n".parse().unwrap(), 0);
+        let table = Table::open(std::sync::Arc::new(store), 1).unwrap();
         for (seq, job) in [(1, "new"), (2, "none")] {
             let topic = format!("$aws/things/car/jobs/{job}/update");
             let mut request = Request::of_message(&topic, Bytes::new(), <_>::default()).unwrap();
-            assert!(!unplaced.keep(&request), "it has no row");
+            assert!(!unplaced.keep(&request, &table), "it has no row");
             request.store(seq, &mut <_>::default());
-            assert!(unplaced.keep(&request));
+            assert!(unplaced.keep(&request, &table));
         }
         let after = |periods| Millis(0) + KEPT_FOR * periods;
         assert!((0..3).all(|it| unplaced.take_expired(true, after(it)).is_empty()));

@@ -6,10 +6,10 @@ use verge_model::Millis;
 use verge_storage::key::KeyRange;
 use verge_storage::{Family, StoreError};
 
-use super::{Things, absent, copies, stops};
+use super::{Things, absent, copies};
 use crate::Status;
 use crate::jobs::requests::Executions;
-use crate::table::{COPIES, DEADLINES, DOCUMENTS, Key, Row, decode, number_in};
+use crate::table::{COPIES, DEADLINES, DOCUMENTS, Key, Row, baseline_key, decode, number_in};
 
 pub(super) const PERIOD: Duration = Duration::from_secs(1);
 /// Rows of each task in one step.
@@ -92,7 +92,7 @@ impl Things {
         let page = self.table.store.scan(Family::Meta, &range, ROWS_MAX)?;
         if page.rows.is_empty() && range == Key::executions_of(&job) {
             self.table.head.tallies.remove(&job);
-            self.table.unset(stops::baseline_key(&job));
+            self.table.unset(baseline_key(&job));
         }
         for key in page.rows.iter().filter_map(|it| Key::parse(&it.0)) {
             let row = self.table.sound_row(&key)?;

@@ -63,7 +63,9 @@ pub(super) struct Watch {
     pub(super) telling: Telling,
     /// A client has come, and may have made changes elsewhere that this replica lacks.
     pub(super) has_new_client: bool,
-    has_had_client: bool,
+    pub(super) has_had_client: bool,
+    /// Requests from before then have seen what the other replicas had.
+    pub(super) replicas_asked_at: Millis,
     /// The number of the [round](super::rounds) that everything waits for.
     check: Option<u64>,
     /// The uptime at which a replica last confirmed the documents.

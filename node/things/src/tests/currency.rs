@@ -127,3 +127,17 @@ fn a_report_that_waits_at_a_slow_unit_replaces_no_later_one() {
     mesh.wait(3_000);
     assert_eq!(mesh.reported(0), json!({"door": "locked", "km": 7}));
 }
+
+#[test]
+fn a_back_end_s_later_write_at_another_regional_node_wins_over_a_clock_that_is_ahead() {
+    let mut mesh = Mesh::new(2, 0);
+    mesh.nodes[0].delay = 400;
+    for (node, doors, lead) in [(0, "unlocked", 60_000), (1, "locked", 0)] {
+        let body = json!({"state": {"reported": {"doors": doors}}}).to_string();
+        let (update, at) =
+            (Operation::Update(String::new()), UnixMillis(mesh.time().wall.0 + lead));
+        mesh.answer_to(node, Request::new("car".into(), update, body.into(), at));
+    }
+    mesh.wait(1_000);
+    assert_eq!(mesh.reported(0), json!({"doors": "locked"}));
+}

@@ -253,3 +253,89 @@ fn a_cut_off_unit_keeps_a_result_for_the_attempt_that_it_has_not_heard_of() {
     mesh.wait(5_000);
     assert_eq!((mesh.count(Status::Succeeded), mesh.nodes[1].things.overview().unsent), (1, 0));
 }
+
+/// A result at QoS 1, which a cut-off unit keeps.
+fn finish_at_cut_unit(mesh: &mut Mesh, status: &str) {
+    let mut result = mesh.request("car/jobs/j/update", json!({ "status": status }));
+    result.store(1, &mut Batch::new());
+    assert_eq!(mesh.answer_to(1, result).get("code"), None);
+}
+
+#[test]
+fn a_kept_result_ends_neither_a_later_retry_nor_a_later_job_with_its_id() {
+    for (is_retried, is_started, is_known) in (0..8).map(|it| (it & 1 > 0, it & 2 > 0, it & 4 > 0))
+    {
+        let mut mesh = Mesh::new(1, 1);
+        mesh.issue("j/1", Some(Spec::default()));
+        let first = usize::from(is_known);
+        mesh.connect(first, "car");
+        mesh.ask(first, "car/jobs/start-next", "");
+        mesh.split(&[1]);
+        mesh.connect(1, "car");
+        finish_at_cut_unit(&mut mesh, "FAILED");
+        mesh.leave(1, "car");
+        mesh.wait(1_000);
+        finish(&mut mesh, 0, "car", "FAILED");
+        if is_retried {
+            mesh.operate(0, "car", Operation::Retry("j".into()));
+        } else {
+            mesh.issue("j/1", None);
+            mesh.issue("j/2", Some(Spec { created_at: mesh.time().wall.0, ..Spec::default() }));
+        }
+        mesh.connect(0, "car");
+        is_started.then(|| mesh.ask(0, "car/jobs/start-next", ""));
+        mesh.split(&[]);
+        mesh.wait(5_000);
+        let pending = if is_started { Status::InProgress } else { Status::Queued };
+        assert_eq!(mesh.count(pending), 1, "{is_retried} {is_started} {is_known}");
+        assert_eq!(mesh.nodes[1].things.overview().unsent, 0);
+    }
+}
+
+#[test]
+fn the_failure_of_a_cancelled_attempt_does_not_end_the_next() {
+    let mut mesh = Mesh::new(1, 1);
+    mesh.issue("j/1", Some(Spec::default()));
+    mesh.connect(1, "car");
+    mesh.ask(1, "car/jobs/start-next", "");
+    mesh.split(&[1]);
+    mesh.operate(0, "car", Operation::Cancel { job: "j".into(), is_forced: true });
+    mesh.operate(0, "car", Operation::Retry("j".into()));
+    mesh.wait(2_000);
+    finish_at_cut_unit(&mut mesh, "FAILED");
+    mesh.connect(0, "car");
+    mesh.ask(0, "car/jobs/start-next", "");
+    mesh.split(&[]);
+    mesh.wait(5_000);
+    assert_eq!(mesh.count(Status::InProgress), 1);
+}
+
+#[test]
+fn executions_that_are_retried_one_by_one_count_when_they_fail_again() {
+    let mut mesh = stopped();
+    resume(&mut mesh);
+    for (thing, after) in [("a", "IN_PROGRESS"), ("b", "STOPPED")] {
+        mesh.operate(0, thing, Operation::Retry("j".into()));
+        finish(&mut mesh, 1, thing, "FAILED");
+        assert_eq!(status(&mesh, 0), after);
+    }
+}
+
+#[test]
+fn a_forced_cancellation_ends_what_has_started_behind_a_cut_and_the_thing_is_told() {
+    for (is_forced, after) in [(false, Status::InProgress), (true, Status::Canceled)] {
+        let mut mesh = Mesh::new(1, 1);
+        mesh.issue("j/1", Some(Spec::default()));
+        mesh.connect(1, "car");
+        mesh.split(&[1]);
+        mesh.ask(1, "car/jobs/start-next", "");
+        mesh.leave(1, "car");
+        mesh.operate(0, "car", Operation::Cancel { job: "j".into(), is_forced });
+        mesh.split(&[]);
+        assert_eq!(mesh.count(after), 1);
+        mesh.published.clear();
+        mesh.connect(1, "car");
+        mesh.wait(2_000);
+        assert_eq!(told(&mut mesh, 1, "car"), json!([(!is_forced).then_some("j")]));
+    }
+}

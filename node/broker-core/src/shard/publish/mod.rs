@@ -61,6 +61,7 @@ use verge_mqtt_proto::{
 };
 use verge_storage::Promise;
 
+use super::workers::extend_time;
 use crate::admission::{Origin, Publication, Refusal, admit};
 use crate::keep_alive::OPTIONS_PREFIX;
 use crate::planner::Plan;
@@ -173,16 +174,9 @@ impl Shard {
         }
         let mut named = None;
         if self.is_named_otherwise(via.conn, publish) {
-            if !self.workers.is_empty()
-                && super::workers::extend_time(
-                    &mut self.workers,
-                    via.conn,
-                    publish.topic.as_str(),
-                    now.mono,
-                )
-            {
-                let outcome = (ReasonCode::Success, None);
-                return self.answer_publish(via, no, publish, <_>::default(), outcome, now);
+            let asked = publish.topic.as_str();
+            if let Some(code) = extend_time(&mut self.workers, via.conn, asked, now.mono) {
+                return self.answer_publish(via, no, publish, <_>::default(), (code, None), now);
             }
             let topic = self.rewritten_topic(via.conn, publish.topic.to_name());
             match Named::parse(topic, &self.shared, now) {

@@ -19,8 +19,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use verge_model::{Millis, Now};
-use verge_mqtt_proto::PacketId;
 use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::{PacketId, ReasonCode};
 use verge_queues::{Declared, Failure, Lease, Outcome, WorkerId};
 
 use crate::mail::{ShardAction, ToHub};
@@ -144,14 +144,21 @@ pub(super) fn handle_puback(
     true
 }
 
-/// Takes a worker's PUBLISH to `$queue/NAME/extend`, which starts its `ack_timeout` anew. False for
-/// any other, which is an ordinary message.
-#[cold]
-pub(super) fn extend_time(workers: &mut Workers, conn: ConnId, topic: &str, now: Millis) -> bool {
-    let name = topic.strip_prefix("$queue/").and_then(|it| it.strip_suffix("/extend"));
-    let Some((name, client)) = name.zip(workers.clients.get_mut(&conn)) else { return false };
-    let of_queue = client.workers.values_mut().filter(|it| *it.queue.name == *name);
-    of_queue.map(|worker| worker.since = now).count() > 0
+/// Takes a PUBLISH to `$queue/NAME/extend`, which starts a worker's `ack_timeout` anew, and returns
+/// its reason code. `None` for any other, which is an ordinary message.
+#[inline(never)]
+pub(super) fn extend_time(
+    workers: &mut Workers,
+    conn: ConnId,
+    topic: &str,
+    now: Millis,
+) -> Option<ReasonCode> {
+    let name =
+        topic.strip_prefix("$queue/")?.strip_suffix("/extend").filter(|it| !it.contains('/'))?;
+    let own = workers.clients.get_mut(&conn).into_iter().flat_map(|it| it.workers.values_mut());
+    let of_queue = own.filter(|it| *it.queue.name == *name);
+    let is_extended = of_queue.map(|worker| worker.since = now).count() > 0;
+    Some(if is_extended { ReasonCode::Success } else { ReasonCode::NoMatchingSubscribers })
 }
 
 /// A connection has ended, so its messages go back to their queues.
