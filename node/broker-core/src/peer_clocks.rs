@@ -77,8 +77,18 @@ impl PeerClocks {
 
     /// By how many milliseconds that clock is ahead of this node's, unless they agree.
     pub(crate) fn common_offset(&self) -> i64 {
-        let is_apart = |it: &i64| u128::from(it.unsigned_abs()) > HLC_AHEAD_MAX.as_millis();
-        Some(self.median()).filter(is_apart).unwrap_or(0)
+        unless_agreed(self.median())
+    }
+
+    /// The same, but a unit's own clock decides no tie: a leaf may know only that of one regional node.
+    pub(crate) fn offset_for_rows(&self, is_unit: bool) -> i64 {
+        if !is_unit || self.clocks.read().len().is_multiple_of(2) {
+            return self.common_offset();
+        }
+        let mut offsets = Vec::from_iter(self.clocks.read().values().map(|it| it.offset));
+        let middle = offsets.len() / 2;
+        let (_, median, _) = offsets.select_nth_unstable(middle);
+        unless_agreed(*median)
     }
 
     fn median(&self) -> i64 {
@@ -116,6 +126,10 @@ impl crate::shared::NodeShared {
             deadline <= Some(now.wall)
         }
     }
+}
+
+fn unless_agreed(offset: i64) -> i64 {
+    if u128::from(offset.unsigned_abs()) > HLC_AHEAD_MAX.as_millis() { offset } else { 0 }
 }
 
 fn offset_of(base: i64, now: Now) -> i64 {

@@ -1,12 +1,13 @@
 //! What orders the rows of a client that moves (`docs/adr/0038-order-of-rows.md`).
 //!
 //! The marks follow the [`RowSource`](crate::rules::RowSource) in a row's `client_id`, behind a tab:
-//! `ORDER[,AUTHOR[,NODE,SEQ]]`. `ORDER` is relative to the row's time, so most rows need no marks.
+//! `ORDER[,AUTHOR[,NODE,SEQ]][;UNDEFINED]`. `ORDER` is relative to the row's time, so most rows need no marks.
 
 use std::sync::Arc;
 
 use verge_model::internal::hash::{avalanche, fnv1a};
-use verge_model::{NodeKey, UnixMillis};
+use verge_model::{Incarnation, NodeKey, UnixMillis};
+use verge_storage::record::OutboxRecord;
 
 const SEPARATOR: char = '\t';
 
@@ -21,7 +22,7 @@ pub struct Position {
     pub seq: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RowMarks {
     /// Microseconds since 1970, greater than those of the client's earlier messages.
     pub order: u64,
@@ -29,6 +30,50 @@ pub struct RowMarks {
     pub author: Option<Author>,
     /// Makes the row a *barrier*: it has no fields, and the client's later rows follow that one.
     pub after: Option<Position>,
+    /// The fields that were undefined before they were stored as null, a bit for each.
+    pub undefined: u64,
+}
+
+/// Corrects the order of the rows that a node has made before it knew the clock of any other.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Corrections {
+    pub incarnation: Incarnation,
+    /// In the order of their ends.
+    pub spans: Vec<Correction>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Correction {
+    /// The first message number that it is not for.
+    pub end: u64,
+    pub micros: i64,
+}
+
+impl Position {
+    /// Whatever a node had that did not answer a move. A later barrier of the client may say what that was.
+    #[must_use]
+    pub fn open(node: NodeKey) -> Self {
+        Self { node, seq: u64::MAX }
+    }
+
+    #[must_use]
+    pub fn is_open(self) -> bool {
+        self.seq == u64::MAX
+    }
+}
+
+impl Corrections {
+    /// The `client_id` that a row is to be sent with.
+    #[must_use]
+    pub fn apply(&self, row: &OutboxRecord) -> Arc<str> {
+        let span = self.spans.iter().find(|it| row.id.seq < it.end);
+        let Some(span) = span.filter(|_| row.id.incarnation == self.incarnation) else {
+            return Arc::clone(&row.client_id);
+        };
+        let marks = RowMarks::parse(&row.client_id, row.published_at);
+        RowMarks { order: marks.order.saturating_add_signed(span.micros), ..marks }
+            .behind(RowMarks::strip(&row.client_id).into(), row.published_at)
+    }
 }
 
 impl Author {
@@ -43,29 +88,31 @@ impl RowMarks {
     #[must_use]
     pub fn parse(text: &str, made_at: UnixMillis) -> Self {
         let Some((_, marks)) = text.split_once(SEPARATOR) else {
-            return Self { order: micros(made_at), author: None, after: None };
+            return Self { order: micros(made_at), ..Self::default() };
         };
+        let (marks, undefined) = marks.split_once(';').unwrap_or((marks, ""));
+        let undefined = u64::from_str_radix(undefined, 16).unwrap_or(0);
         let mut fields = marks.split(',');
         let lead = fields.next().and_then(|it| it.parse().ok()).unwrap_or(0);
         let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
         let author = number().map(|it| Author(it as u32));
         let after = number().zip(number()).map(|(node, seq)| Position { node: NodeKey(node), seq });
-        Self { order: micros(made_at).saturating_add_signed(lead), author, after }
+        Self { order: micros(made_at).saturating_add_signed(lead), author, after, undefined }
     }
 
     /// The `client_id` of a row with this source.
     #[must_use]
     pub fn behind(self, source: Arc<str>, made_at: UnixMillis) -> Arc<str> {
         let lead = self.order.wrapping_sub(micros(made_at)).cast_signed();
-        match (self.author, self.after) {
-            (None, _) if lead == 0 => return source,
+        let text = match (self.author, self.after) {
+            (None, _) if lead == 0 && self.undefined == 0 => return source,
             (None, _) => format!("{source}{SEPARATOR}{lead}"),
             (Some(Author(author)), None) => format!("{source}{SEPARATOR}{lead},{author:x}"),
             (Some(Author(author)), Some(Position { node: NodeKey(node), seq })) => {
                 format!("{source}{SEPARATOR}{lead},{author:x},{node:x},{seq:x}")
             }
-        }
-        .into()
+        };
+        if self.undefined == 0 { text } else { format!("{text};{:x}", self.undefined) }.into()
     }
 
     /// A row's `client_id` without its marks.
@@ -94,7 +141,9 @@ mod tests {
         for (order, author, after) in
             [(5_000, None, None), (7, None, None), (5_001, author, None), (5_000, author, after)]
         {
-            let marks = RowMarks { order, author, after };
+            let marks = RowMarks { order, author, after, undefined: 0 };
+            let lacking = RowMarks { undefined: 0x12, ..marks };
+            assert_eq!(RowMarks::parse(&lacking.behind(source.into(), at), at), lacking);
             let text = marks.behind(source.into(), at);
             assert_eq!(RowMarks::parse(&text, at), marks);
             assert_eq!(RowSource::parse(&text), RowSource::parse(source));

@@ -213,6 +213,10 @@ impl Uplinks {
         let config = self.settings.as_ref().map(|it| receiver_config(&it.borrow()));
         self.receiver = Receiver::new(config.unwrap_or_default());
         self.unloaded.clear();
+        if !self.gate.is_open() {
+            // It stays doubtful for a time, if it has failed as the holder.
+            self.gate.note_health(true);
+        }
         for (from, offer) in self.gate.offers() {
             self.receiver.handle_frame(from, &offer, self.clock.now());
         }
@@ -347,6 +351,13 @@ impl Uplinks {
 
     fn on_answer(&mut self, answer: Answer) {
         let now = self.clock.now();
+        match &answer {
+            Answer::Committed { marks, .. } => self.gate.note_health(marks.is_some()),
+            Answer::Loaded { last: None, .. } => self.gate.note_health(false),
+            // A table that can be read may still refuse writes.
+            Answer::Loaded { .. } if self.gate.is_open() => {}
+            Answer::Loaded { .. } => self.gate.note_health(true),
+        }
         match answer {
             Answer::Loaded { stream, last: Some(last) } if !self.gate.is_open() => {
                 let ack = Frame::Ack { stream, last }.encode();

@@ -284,6 +284,7 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("lake.tables", Tables, "tables with a retention of their own"),
     ("lake.tables.name", Text, "name of the table"),
     ("lake.tables.retention", Duration, "age after which its rows are deleted, or never"),
+    ("lake.tables.without_sink", Flag, "no sink of this process writes it, and its name is no mistake"),
     ("admin.listen", Address, "address of the admin HTTP API"),
     ("admin.public_listen", Address, "IP address and port that serve only probes, metrics and /api/v1/nearest, without credentials"),
     ("admin.public_tls", Flag, "serve public_listen over TLS, with tls.cert if that is set, or else admin.cert"),

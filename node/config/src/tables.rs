@@ -95,7 +95,7 @@ pub(crate) fn sample(list: &str) -> Value {
         "webhooks" | "bridges" => json!({"name": "a", "url": ""}),
         "sinks" => json!({"name": "a", "type": "kafka"}),
         "sources" => json!({"name": "a", "brokers": [], "topics": [], "bridge": ""}),
-        "lake.tables" => json!({"name": "a", "retention": "never"}),
+        "lake.tables" => json!({"name": "messages", "retention": "never"}),
         _ => json!({}),
     }
 }

@@ -123,6 +123,28 @@ pub enum Effect {
     Call(Arc<str>, Bytes),
 }
 
+/// An effect, and the fields of its row that are undefined.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Planned {
+    pub effect: Effect,
+    /// A [bit](Self::bit_of) for each.
+    pub undefined: u64,
+}
+
+impl Planned {
+    /// The bit of a field, by its place in the row. Those from the 64th on share one.
+    #[must_use]
+    pub fn bit_of(place: usize) -> u64 {
+        1 << place.min(63)
+    }
+
+    pub(crate) fn undefined_in(row: &crate::Map) -> u64 {
+        let undefined = row.values().enumerate().filter(|(_, it)| matches!(it, Value::Undefined));
+        undefined.fold(0, |bits, (place, _)| bits | Self::bit_of(place))
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum Action {
     Republish(Box<Publisher>),

@@ -34,7 +34,7 @@ mod tests;
 pub mod value;
 mod window;
 
-pub use self::action::{Destination, Effect};
+pub use self::action::{Destination, Effect, Planned};
 pub use self::eval::Input;
 pub use self::event::Event;
 pub use self::query::Query;

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
-use crate::action::{Action, ActionSpec, Destination, Effect, check_name};
+use crate::action::{Action, ActionSpec, Destination, Effect, Planned, check_name};
 use crate::eval::Input;
 use crate::query::Query;
 use crate::schema::Schemas;
@@ -147,6 +147,13 @@ impl Rule {
     /// [`Self::note_action`].
     #[must_use]
     pub fn run(&self, input: &dyn Input, now: u64) -> Vec<Effect> {
+        self.plan(input, now).into_iter().map(|it| it.effect).collect()
+    }
+
+    /// The same, with what the rows lose in MessagePack.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn plan(&self, input: &dyn Input, now: u64) -> Vec<Planned> {
         self.add(Count::Matched);
         match self.query.run(&WithMetadata(&self.spec.id, input), now) {
             Ok(Some(rows)) => {
@@ -163,10 +170,8 @@ impl Rule {
     #[must_use]
     pub fn close_windows(&self, now: u64) -> Vec<Effect> {
         let rows = self.query.close(now).into_iter();
-        self.effects(
-            rows.filter_map(|row| row.map_err(|it| self.fail(Count::Failed, &it, now)).ok()),
-            now,
-        )
+        let rows = rows.filter_map(|row| row.map_err(|it| self.fail(Count::Failed, &it, now)).ok());
+        self.effects(rows, now).into_iter().map(|it| it.effect).collect()
     }
 
     /// Counts an effect that was carried out, or could not be.
@@ -189,9 +194,10 @@ impl Rule {
         self.last_error.lock().clone()
     }
 
-    fn effects(&self, rows: impl IntoIterator<Item = Map>, now: u64) -> Vec<Effect> {
+    fn effects(&self, rows: impl IntoIterator<Item = Map>, now: u64) -> Vec<Planned> {
         let (mut effects, mut bytes) = (Vec::new(), 0);
-        for row in rows.into_iter().map(Value::from) {
+        for row in rows {
+            let (undefined, row) = (Planned::undefined_in(&row), Value::from(row));
             for (index, action) in self.actions.iter().enumerate() {
                 let too_much = || Err(format!("actions made more than {EFFECT_BYTES_MAX} bytes"));
                 match if bytes > EFFECT_BYTES_MAX { too_much() } else { action.effect(&row) } {
@@ -201,7 +207,7 @@ impl Rule {
                             Effect::Append(_, row) | Effect::Call(_, row) => row.len(),
                             Effect::Log(line) => line.len(),
                         };
-                        effects.push(effect);
+                        effects.push(Planned { effect, undefined });
                     }
                     Err(error) => self.note_action(Err(format!("actions[{index}]: {error}")), now),
                 }

@@ -86,6 +86,14 @@ impl Template {
         &self.parts
     }
 
+    /// The name of the field, if it is nothing but the placeholder of one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn only_field(&self) -> Option<&str> {
+        let [Part::Field(FieldPath(keys))] = &self.parts[..] else { return None };
+        keys.first().filter(|_| keys.len() == 1).map(String::as_str)
+    }
+
     /// The value of a template that is one placeholder, with its type. Otherwise the text.
     ///
     /// # Errors

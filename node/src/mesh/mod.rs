@@ -176,6 +176,7 @@ fn begin(
     let addr = commands.as_ref().map(Links::local_addr);
     let (mut uplink, rows) = Uplink::new(setup.uplink, Arc::clone(&setup.store))?;
     uplink.keep_sent(keep_sent);
+    uplink.correct_by(Arc::clone(&setup.shared));
     let hub = (setup.hub)(addr);
     let names = names.zip(addr).map(|(section, bound)| NameWatch::start(&section, bound));
     let names = names.transpose()?.unwrap_or_default();

@@ -56,7 +56,7 @@ pub(super) struct Order {
     pub(super) given_up: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 struct Barrier {
     author: Author,
     after: Position,
@@ -79,8 +79,13 @@ impl Order {
 
     pub(super) fn add_barrier(&mut self, seq: u64, author: Author, after: Position, now: Millis) {
         let until = now + WAIT_WHILE_IDLE;
-        let barrier =
-            Barrier { author, after, read_at: now, ask_at: now, silent_since: None, until };
+        // A node that has not answered the move is not asked.
+        let (ask_at, silent_since) = if after.is_open() { (until, Some(now)) } else { (now, None) };
+        let barrier = Barrier { author, after, read_at: now, ask_at, silent_since, until };
+        let is_answered = |it: &&mut Barrier| {
+            !after.is_open() && (it.author, it.after) == (author, Position::open(after.node))
+        };
+        self.barriers.values_mut().filter(is_answered).for_each(|open| *open = barrier);
         self.barriers.insert(seq, barrier);
         self.open.insert(seq, author);
     }
@@ -244,6 +249,25 @@ mod tests {
         assert_eq!((new.first(), new.released.len()), (Some(1), 0), "row 6 is not read yet");
         talk(&mut old, &mut new, 7, 2);
         assert_eq!((new.first(), new.given_up, new.released), (None, 0, [(2, 7), (4, 7)].into()));
+    }
+
+    #[test]
+    fn rows_wait_for_a_node_that_has_not_answered_the_move_until_it_does_or_is_given_up() {
+        for is_answered in [true, false] {
+            let (mut old, mut new) = (Order::new(0), Order::new(0));
+            old.add_row(5, CAR, 7);
+            new.add_barrier(1, CAR, Position::open(OLD), Millis(0));
+            new.add_row(2, CAR, 7);
+            assert_eq!(talk(&mut old, &mut new, 7, 3_000), 0);
+            if is_answered {
+                new.add_barrier(3, CAR, Position { node: OLD, seq: 6 }, Millis(3_000));
+            }
+            talk(&mut old, &mut new, 7, 9_000);
+            assert!(new.released.is_empty());
+            old.settle(5);
+            talk(&mut old, &mut new, 7, 10_000);
+            assert_eq!((new.given_up, new.released.len()), (u64::from(!is_answered), 1));
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
+use verge_broker_core::shared::NodeShared;
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_config::sections::UplinkSection;
 use verge_mesh_proto::uplink::rewind::{Extent, Wish, tail_of, with_tail};
@@ -80,6 +81,8 @@ pub struct Uplink {
     /// The streams of which a peer wants [acknowledged rows](Wish::AllRows) too.
     rewinders: BTreeSet<(NodeKey, u16)>,
     copies: Copies,
+    /// It knows the corrections of rows.
+    shared: Option<Arc<NodeShared>>,
     packing: Packing,
     /// The time of the latest input, for packing.
     now: Millis,
@@ -107,6 +110,7 @@ impl Uplink {
             with_principals,
             rewinders,
             copies,
+            shared: None,
             packing,
             now,
             runs,
@@ -126,6 +130,11 @@ impl Uplink {
     /// Keeps the rows of sinks for this time after they were sent.
     pub(crate) fn keep_sent(&mut self, age: Duration) {
         self.copies.limits = Limits { age, bytes: self.section.backlog_bytes_max as u64 };
+    }
+
+    /// Sends the rows of sinks with the order that the node's clock should have given them.
+    pub(crate) fn correct_by(&mut self, shared: Arc<NodeShared>) {
+        self.shared = Some(shared);
     }
 
     /// The disk is full.
@@ -404,7 +413,10 @@ impl Uplink {
         // A peer that has no row of a run asks from 1 on, where the rows of earlier runs are.
         let (range, run, log) =
             (from.max(run.start)..run.end, run.start, LogKey::Outbox { stream });
-        let request = Request { log, range, rows_max, bytes_max, strip, sent: sent.cloned() };
+        let shared = self.shared.as_ref().filter(|_| stream != UPLINK_STREAM);
+        let (corrections, sent) =
+            (shared.map(|it| it.row_corrections()).unwrap_or_default(), sent.cloned());
+        let request = Request { log, range, rows_max, bytes_max, strip, corrections, sent };
         let (store, done) = (Arc::clone(&self.store), self.read.clone());
         tokio::task::spawn_blocking(move || {
             let rows = request.run(&*store).unwrap_or_else(|error| {

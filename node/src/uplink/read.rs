@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use verge_broker_types::row_marks::RowMarks;
+use verge_broker_types::row_marks::{Corrections, RowMarks};
 use verge_mesh_proto::uplink::{ENCODING_ZSTD_ROWS, EncodedRows, encode_rows};
 use verge_model::client_id_of;
 use verge_storage::internal::sent_rows::SentRows;
@@ -27,6 +27,7 @@ pub(super) struct Request {
     pub(super) rows_max: usize,
     pub(super) bytes_max: usize,
     pub(super) strip: Strip,
+    pub(super) corrections: Corrections,
     /// Where to look for rows that the log no longer has.
     pub(super) sent: Option<SentRows>,
 }
@@ -42,7 +43,9 @@ impl Request {
         let (mut rows, last) = match self.sent.as_ref().filter(|_| !trimmed.is_empty()) {
             Some(sent) => super::copies::read((sent, store), trimmed, rows_max, bytes_max)?,
             None => {
-                let rows = store.read_log(log, range.start, rows_max, bytes_max)?;
+                let mut rows = store.read_log(log, range.start, rows_max, bytes_max)?;
+                // The copies above were made of corrected rows.
+                rows.iter_mut().for_each(|(_, row)| self.correct(row));
                 // If the outbox's bound has dropped the rest of the range, the batch is empty.
                 let Some(last) = rows.last().map(|(last, _)| (range.end - 1).min(*last)) else {
                     return Ok(None);
@@ -59,6 +62,14 @@ impl Request {
             zstd::bulk::compress(&raw, COMPRESSION_LEVEL).map_err(|error| io(error.to_string()))?;
         let bytes = Bytes::from(packed);
         Ok(Some(EncodedRows { last, encoding: ENCODING_ZSTD_ROWS, raw_len, bytes }))
+    }
+
+    fn correct(&self, row: &mut Bytes) {
+        if !self.corrections.spans.is_empty()
+            && let Ok(record) = OutboxRecord::decode(row)
+        {
+            *row = OutboxRecord { client_id: self.corrections.apply(&record), ..record }.encode();
+        }
     }
 }
 
@@ -118,6 +129,7 @@ mod tests {
             rows_max: 3,
             bytes_max: 1 << 20,
             strip: Strip::Nothing,
+            corrections: Corrections::default(),
             sent: None,
         }
     }
@@ -150,6 +162,20 @@ mod tests {
         let store = store_with(&["r\t1", "\t0,a,b,c", "r"]);
         let read = Request { strip: Strip::Marks, ..request(1..9) }.run(&store).unwrap().unwrap();
         assert_eq!(rows(&read), [1, 3].map(|seq| (seq, record(seq, "r"))));
+    }
+
+    #[test]
+    fn only_rows_of_this_incarnation_from_before_its_first_link_are_corrected() {
+        use verge_broker_types::row_marks::Correction;
+        let store = store_with(&["r", "r\t1", "r"]);
+        let sent = |incarnation| {
+            let spans = vec![Correction { end: 3, micros: 5_000 }];
+            let request =
+                Request { corrections: Corrections { incarnation, spans }, ..request(1..9) };
+            let read = request.run(&store).unwrap().unwrap();
+            Vec::from_iter(rows(&read).into_iter().map(|(_, it)| it.client_id.to_string()))
+        };
+        assert_eq!([1, 2].map(sent), [["r\t5000", "r\t5001", "r"], ["r", "r\t1", "r"]]);
     }
 
     #[test]

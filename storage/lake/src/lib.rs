@@ -17,6 +17,8 @@ pub mod lake;
 pub mod log;
 pub mod query;
 #[cfg(feature = "delta")]
+#[doc(hidden)]
+pub mod replays;
 pub mod rule_sink;
 pub mod schema;
 mod shape;

@@ -124,6 +124,17 @@ impl Row {
         self.packed = codec::to_msgpack(&Value::Map(fields)).into();
     }
 
+    /// Takes a field out if the bits of its row's marks say that it was undefined.
+    #[doc(hidden)]
+    pub fn remove_if_undefined(&mut self, name: &str, undefined: u64) {
+        let Ok(Value::Map(mut fields)) = self.value() else { return };
+        let place = fields.iter().position(|(key, it)| key == name && *it == Value::Null);
+        if place.is_some_and(|it| undefined & verge_rules::Planned::bit_of(it) != 0) {
+            Arc::make_mut(&mut fields).remove(name.as_bytes());
+            self.packed = codec::to_msgpack(&Value::Map(fields)).into();
+        }
+    }
+
     pub(crate) fn fields<'a>(
         &'a self,
         mut take: impl FnMut(&'a str, Value),

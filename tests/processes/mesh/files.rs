@@ -281,6 +281,12 @@ fn security_two_tenants_have_one_file_each_by_its_own_name() {
     let job = |id: &str| json!({"id": id, "things": [format!("{id}/car")], "file": hash});
     assert_eq!(tenants.map(|it| node.send("POST", "/api/v1/jobs", &job(it))), [200, 200, 400]);
     assert_eq!(node.get("/api/v1/jobs/south/document")["file"]["name"], "south/modem.bin");
+    add(&site, &node, "west/falcon.bin");
+    for (other, name) in [("south", "modem.bin"), ("west", &hash)] {
+        let (id, things) = (format!("with-{other}"), ["north/car".into(), format!("{other}/car")]);
+        node.post("/api/v1/jobs", &json!({"id": id, "things": things, "file": hash}));
+        assert_eq!(node.get(&format!("/api/v1/jobs/{id}/document"))["file"]["name"], name);
+    }
     node.ctl(["files", "set", &hash, "--other-name", ""]);
     until("its name is gone", || tenants.map(get) == [200, 403, 403]);
 }

@@ -23,6 +23,7 @@ fn a_compacted_topic_gets_framed_values_and_tombstones_and_no_record_that_it_wou
         json!({"key": "a", "value": "1"}),
         json!({"value": "no key"}),
         json!({"key": "b", "value": "x".repeat(3_000)}),
+        json!({"key": "lacks its value"}),
         json!({"key": "a", "value": null}),
     ] {
         send(&mut car, "up", &row);
@@ -34,7 +35,8 @@ fn a_compacted_topic_gets_framed_values_and_tombstones_and_no_record_that_it_wou
     );
     let cloud = configured(&site, site.cloud("cloud", &[&node]), &toml).started();
     until("all are settled", || cloud.metric("verge_sink_rows_total", "out") == 2);
-    assert_eq!(cloud.list("dead-letters").len(), 2);
+    cloud.post("/api/v1/dead-letters/replay", &json!({"destination": "sink:out"}));
+    assert_eq!(cloud.list("dead-letters").len(), 3);
     let read = r#"
 consumer = k.Consumer({**server, "group.id": "test", "isolation.level": "read_uncommitted", "enable.partition.eof": True})
 consumer.assign([k.TopicPartition("c", 0, k.OFFSET_BEGINNING)])

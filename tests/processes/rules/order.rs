@@ -17,6 +17,7 @@ use super::contract::{kills, lines};
 use super::{configured, rule, send};
 use crate::background::beside;
 use crate::client::Client;
+use crate::faults::shim::Faults;
 use crate::node::{Node, linked};
 use crate::programs::output_of;
 use crate::servers::{PASSWORD, Server};
@@ -193,4 +194,97 @@ fn an_upsert_keeps_the_newer_row_when_the_older_comes_from_a_node_that_was_away(
     a.start();
     until("its rows have come", || a.metric("verge_outbox_rows", "out") == 0);
     assert_eq!(state(), json!({"car": [2], "other": [3]}));
+}
+
+#[test]
+fn rows_wait_for_an_old_node_that_stalls_during_the_move() {
+    let (site, webhook) = (Site::new(), Server::webhook());
+    let server = Server::postgres("CREATE TABLE t (car text, n int, text text, arrival bigserial)");
+    let toml = format!("[[webhooks]]\nname = 'out'\nurl = 'http://{}/'\n", webhook.addr);
+    let actions = "{ type = 'sink', name = 'out' }, { type = 'webhook', name = 'out' }";
+    let [a, b] = nodes(&site, actions, &toml);
+    let sink = postgres_sink(&server, "order_wait = '2m'");
+    let _cloud =
+        configured(&site, site.cloud("cloud", &[&a, &b]), &sink).env("SECRET", PASSWORD).started();
+    let mut car = Client::v5("car");
+    car.connect(a.mqtt);
+    send(&mut car, "up", &json!({"n": 1}));
+    until("the first row is there", || table(&server, "arrival").len() == 1);
+    webhook.signal("STOP");
+    (2..=3).for_each(|n| send(&mut car, "up", &json!({ "n": n })));
+    a.signal("STOP");
+    webhook.signal("CONT");
+    car.connect(b.mqtt);
+    send(&mut car, "up", &json!({"n": 4}));
+    pause(millis(1_000));
+    a.signal("CONT");
+    until("all are there", || {
+        table(&server, "arrival").len() == 4 && logged_rows(&webhook).len() == 4
+    });
+    for rows in [table(&server, "arrival"), logged_rows(&webhook)] {
+        assert_eq!(by_car(rows)["car"], [1, 2, 3, 4]);
+    }
+}
+
+#[test]
+fn an_upsert_is_right_for_a_unit_that_boots_with_a_wrong_clock_and_no_link() {
+    let site = Site::new();
+    let server =
+        Server::postgres("CREATE TABLE t (car text PRIMARY KEY, n int, text text, o bigint)");
+    let toml = rule("r", SELECT, "{ type = 'sink', name = 'out' }");
+    let head = configured(&site, site.mesh_node("head", "regional", &[]), &toml).started();
+    let unit = configured(&site, site.mesh_node("unit", "rsu", &[&head]), &toml);
+    let (mut unit, faults) = Faults::of(&site, unit);
+    let sink = postgres_sink(&server, "order_field = 'o'\nupsert = ['car']");
+    let cloud =
+        configured(&site, site.cloud("cloud", &[&head]), &sink).env("SECRET", PASSWORD).started();
+    let mut n = 0;
+    let mut report = |node: &Node| {
+        let mut car = Client::v5("car").with_clean_start();
+        n += 1;
+        car.connect_patiently(node.mqtt);
+        send(&mut car, "up", &json!({ "n": n }));
+        car.disconnect();
+        n
+    };
+    let shows = |n: u64| {
+        until("the newest row is stored", || {
+            json!(by_car(table(&server, "car"))) == json!({"car": [n]})
+        });
+    };
+    for wrong_by_secs in [600, -600] {
+        shows(report(&head));
+        pause(millis(1_000));
+        [&head, &cloud].into_iter().for_each(|it| it.signal("STOP"));
+        faults.clock(wrong_by_secs);
+        unit.start();
+        let alone = report(&unit);
+        [&head, &cloud].into_iter().for_each(|it| it.signal("CONT"));
+        shows(alone);
+        unit.kill();
+        pause(millis(1_000));
+    }
+    shows(report(&head));
+}
+
+#[test]
+fn a_table_of_connections_shows_a_vehicle_that_starts_clean_at_its_next_node_as_connected() {
+    let site = Site::new();
+    let server = Server::postgres("CREATE TABLE t (car text PRIMARY KEY, event text, o bigint)");
+    let sql = r#"SELECT clientid AS car, event FROM "$events/client_connected", "$events/client_disconnected""#;
+    let toml = rule("r", sql, "{ type = 'sink', name = 'out' }");
+    let a = configured(&site, site.mesh_node("a", "regional", &[]), &toml).started();
+    let b = configured(&site, site.mesh_node("b", "regional", &[&a]), &toml).started();
+    linked(&[&a, &b]);
+    let sink = postgres_sink(&server, "order_field = 'o'\nupsert = ['car']");
+    let cloud =
+        configured(&site, site.cloud("cloud", &[&a, &b]), &sink).env("SECRET", PASSWORD).started();
+    let _connections = [&a, &b].map(|node| {
+        let mut car = Client::v5("car").with_clean_start();
+        car.connect(node.mqtt);
+        pause(millis(100));
+        car
+    });
+    until("all events are written", || cloud.metric("verge_sink_rows_total", "out") == 3);
+    assert_eq!(table(&server, "car")[0]["event"], "client.connected");
 }

@@ -1,11 +1,12 @@
 //! The view of other nodes that a node's threads share.
 
 use verge_mesh_proto::{Addresses, LinkKind, NodeInfo, Service};
-use verge_model::{NodeKey, Now, Point};
+use verge_model::{NodeKey, Now, Point, Role};
 
 use super::{Hub, HubOutput};
 use crate::places::Place;
 use crate::shard::api::Mail;
+use crate::shared::NodeShared;
 
 impl Hub {
     /// Forgets a node that will not come back, here and everywhere; `false`: it is there, or unknown.
@@ -50,7 +51,6 @@ impl Hub {
 
     fn share_common_clock(&self) {
         self.shared.warnings().set_clock_lead(self.shared.peer_clocks.lead());
-        self.shared.sql.clock.set_offset(self.shared.peer_clocks.common_offset());
     }
 
     /// Shares what the core has learnt of peers' clocks.
@@ -59,7 +59,9 @@ impl Hub {
         if self.shared.own_clock.store(&mut self.batch) {
             self.promise = verge_storage::Promise::Synced;
         }
+        let mut is_read = false;
         while let Some((node, base)) = self.core.poll_peer_clock() {
+            is_read = true;
             let skips = self.core.peer_clock_skips(node);
             let report = self.shared.peer_clocks.set(node, base, skips, now);
             self.share_common_clock();
@@ -78,6 +80,10 @@ impl Hub {
                 ),
             }
         }
+        let NodeShared { sql, peer_clocks, .. } = &*self.shared;
+        let offset =
+            is_read.then(|| peer_clocks.offset_for_rows(self.core.own().role == Role::Rsu));
+        sql.clock.observe(offset, now, || self.shared.next_message_id().seq);
     }
 
     pub(super) fn member_up(&mut self, info: NodeInfo) {

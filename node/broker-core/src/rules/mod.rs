@@ -7,11 +7,15 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `input` | the fields of messages and events |
+//! | `marking` | gives rows their marks |
 //! | `order` | keeps a client's rows in order when it moves |
+//! | `row_clock` | the number that orders them |
 //! | `run` | evaluates rules and plans their effects |
 
 pub(crate) mod input;
+mod marking;
 pub(crate) mod order;
+mod row_clock;
 pub(crate) mod run;
 
 use std::fmt;
@@ -39,7 +43,7 @@ pub struct Engine {
     active: RwLock<Arc<Active>>,
     /// The bits of the selected events, and [`Self::ANY`].
     bits: AtomicU32,
-    pub(crate) clock: order::RowClock,
+    pub(crate) clock: row_clock::RowClock,
 }
 
 #[derive(Debug, Clone, Default)]

@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use verge_broker_types::message::property;
-use verge_broker_types::row_marks::{Author, RowMarks};
 use verge_functions::{Call, Count, Function, StateChanges, Trigger};
 use verge_model::internal::{RADIO_PROPERTY, RULE_PRINCIPAL};
 use verge_model::{ClientId, Now, client_id_of};
 use verge_mqtt_proto::OwnedPublishProperties;
 use verge_mqtt_proto::message::Message;
-use verge_rules::action::Publication;
+use verge_rules::action::{Planned, Publication};
 use verge_rules::{Destination, Effect, Rule, Value};
 use verge_storage::key::KeyBuf;
 use verge_storage::record::OutboxRecord;
@@ -19,6 +18,7 @@ use verge_v2x::Verdict;
 use verge_warnings::accept::{Privilege, Publisher};
 
 use super::input::{MessageInput, Raised, Sender, extend};
+use super::marking::Marking;
 use super::{Active, RowSource};
 use crate::admission::{self, Applicant, Draft, Origin, Refusal, Signature, admit};
 use crate::planner::{Plan, Planner};
@@ -73,48 +73,6 @@ pub(crate) struct Run<'a> {
     /// The input's payload with its verdict, which holds wherever it is published unchanged.
     pub(crate) verified: Option<(Bytes, Verdict)>,
     pub(crate) outcome: Outcome,
-}
-
-/// The marks of the rows of one input.
-#[derive(Default)]
-struct Marking {
-    author: Option<ClientId>,
-    /// From its first row on.
-    marks: Option<RowMarks>,
-    /// The `client_id` of its last row, and that row's stream. The rows of a `FOREACH` share it.
-    last: Option<(u16, Arc<str>)>,
-}
-
-impl Marking {
-    fn of(author: Option<ClientId>) -> Self {
-        Self { author, ..Self::default() }
-    }
-
-    fn client_id(
-        &mut self,
-        source: RowSource<'_>,
-        to: &Destination,
-        (shared, now): (&NodeShared, Now),
-    ) -> Arc<str> {
-        let is_same = |(stream, text): &(u16, Arc<str>)| {
-            *stream == to.stream() && source.trace.is_none() && RowMarks::strip(text) == source.rule
-        };
-        if let Some((_, text)) = self.last.as_ref().filter(|it| is_same(it)) {
-            return Arc::clone(text);
-        }
-        let mut marks = *self.marks.get_or_insert_with(|| {
-            let author = self.author.as_deref().map(Author::of).unwrap_or_default();
-            RowMarks {
-                order: shared.sql.clock.next(author, now.wall),
-                author: Some(author),
-                after: None,
-            }
-        });
-        marks.author.take_if(|_| !to.text().starts_with(Destination::WEBHOOK));
-        let text = marks.behind(source.text(), now.wall);
-        self.last = Some((to.stream(), Arc::clone(&text)));
-        text
-    }
 }
 
 impl Applicant for Run<'_> {
@@ -187,7 +145,7 @@ impl<'a> Run<'a> {
             let is_selected = rule.query().takes_topic(message.topic.as_str())
                 || bridge.is_some_and(|name| rule.query().bridges().any(|it| it == name));
             if is_selected && !has_run() {
-                self.apply(rule, rule.run(&input, self.now.wall.0));
+                self.apply(rule, rule.plan(&input, self.now.wall.0));
             }
         }
         self.trace = outer;
@@ -206,7 +164,7 @@ impl<'a> Run<'a> {
             [("event", event.name().into()), ("timestamp", now.into()), ("node", node.into())],
         );
         self.chained_effects = 0;
-        self.rows = Marking::of(author.clone());
+        self.rows = Marking::of_event(author.clone(), &fields);
         let mut client_id = String::new();
         if let Some(Value::Str(id)) = fields.get(&b"clientid"[..]) {
             client_id += &String::from_utf8_lossy(id);
@@ -214,7 +172,7 @@ impl<'a> Run<'a> {
         // A client that is not admitted has no principal, whatever its ClientId holds.
         self.author = author.map_or_else(|| client_id.replace('\0', ""), |it| it.to_string());
         for rule in self.active.rules.for_event(event) {
-            self.apply(rule, rule.run(&fields, now));
+            self.apply(rule, rule.plan(&fields, now));
         }
         let fields = Value::from(fields);
         for function in self.active.functions.iter().filter(|it| it.event_bits() & event.bit() != 0)
@@ -237,7 +195,7 @@ impl<'a> Run<'a> {
         for effect in effects {
             let outcome = match self.is_disk_full {
                 true => Err("the disk is full".to_owned()),
-                false => self.carry_out(Origin::Function, function.name(), effect),
+                false => self.carry_out(Origin::Function, function.name(), effect, 0),
             };
             if let Err(cause) = outcome {
                 function.activity().note_error(Count::Denied, &cause, self.now.wall.0);
@@ -289,7 +247,7 @@ impl<'a> Run<'a> {
         for rule in self.active.rules.rules() {
             for effect in rule.close_windows(self.now.wall.0) {
                 self.chained_effects = 0;
-                self.apply(rule, vec![effect]);
+                self.apply(rule, vec![Planned { effect, undefined: 0 }]);
             }
         }
     }
@@ -353,10 +311,10 @@ impl<'a> Run<'a> {
         self.verified.as_ref().filter(|(input, _)| input == payload).map(|(_, verdict)| *verdict)
     }
 
-    fn apply(&mut self, rule: &'a Rule, effects: Vec<Effect>) {
+    fn apply(&mut self, rule: &'a Rule, effects: Vec<Planned>) {
         let is_chained = !self.chain.is_empty();
         self.chain.push(rule);
-        for effect in effects {
+        for Planned { effect, undefined } in effects {
             self.chained_effects += usize::from(is_chained);
             let is_excess = is_chained && self.chained_effects > CHAINED_EFFECTS_MAX;
             let outcome = if is_excess || self.chain.len() > CHAIN_MAX {
@@ -364,14 +322,20 @@ impl<'a> Run<'a> {
                     "a chain of more than {CHAIN_MAX} rules or {CHAINED_EFFECTS_MAX} actions"
                 ))
             } else {
-                self.carry_out(Origin::Rule, &rule.spec().id, effect)
+                self.carry_out(Origin::Rule, &rule.spec().id, effect, undefined)
             };
             rule.note_action(outcome, self.now.wall.0);
         }
         self.chain.pop();
     }
 
-    fn carry_out(&mut self, origin: Origin, rule: &str, effect: Effect) -> Result<(), String> {
+    fn carry_out(
+        &mut self,
+        origin: Origin,
+        rule: &str,
+        effect: Effect,
+        undefined: u64,
+    ) -> Result<(), String> {
         match effect {
             Effect::Publish(publication) => self
                 .publish(origin, rule, publication, <_>::default())
@@ -395,7 +359,8 @@ impl<'a> Run<'a> {
                 let (id, topic) = (self.shared.next_message_id(), Arc::clone(to.text()));
                 let published_at = self.now.wall;
                 let source = RowSource { rule, trace: self.trace };
-                let client_id = self.rows.client_id(source, &to, (self.shared, self.now));
+                let client_id =
+                    self.rows.client_id(source, (&to, undefined), (self.shared, self.now));
                 let record = OutboxRecord { id, published_at, client_id, topic, qos: 0, payload };
                 self.batch.append_outbox(to.stream(), &record);
                 self.outcome.stored = true;

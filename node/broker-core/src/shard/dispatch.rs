@@ -22,6 +22,7 @@ use verge_storage::StoreError;
 use crate::admission::Origin;
 use crate::mail::ToShard;
 use crate::pressure::Slow;
+use crate::rules::order::Move;
 use crate::shard::api::{Command, HubMail, Mail, Output, SessionNo, Ticket};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::handover::pull_window::Answer;
@@ -571,8 +572,8 @@ impl Shard {
                     self.open_of(&client).and_then(|no| self.sessions.get_mut(&no))
                     && let Some(tails) = session.note_trailer(header.fragment, bytes)
                 {
-                    let left = (Author::of(&client.author()), from);
-                    tails.follow(left, &self.shared, &mut self.turn.batch, now.wall);
+                    let left = Move { author: Author::of(&client.author()), from };
+                    tails.follow(left, &self.shared, &mut self.turn.batch, now);
                 }
                 // The giver names the log it has, whatever was asked for.
                 self.import(&client, header.fragment, claim, now, |import| {

@@ -144,7 +144,9 @@ pub(super) fn submit(
     is_stored: bool,
 ) {
     match is_stored || !request.is_stored() {
-        true => shard.shared.things.push(Input::Request(request, requester.map(Waiter::Client))),
+        true => {
+            shard.shared.things.push(Input::Request(request.into(), requester.map(Waiter::Client)))
+        }
         false => requester.into_iter().for_each(|it| release(shard, it)),
     }
 }
@@ -302,7 +304,7 @@ pub(super) fn check_order(
         if has_documents.replace(false).is_none() {
             let request = Request::new(order.thing, Operation::Summary, <_>::default(), now.wall);
             shared.things.push(Input::Request(
-                request,
+                request.into(),
                 Some(Waiter::Client(Requester {
                     shard,
                     conn: conn.id,
@@ -316,7 +318,7 @@ pub(super) fn check_order(
     }
     let request =
         order.renewal(&message.payload, shared.store(), &shared.things.last_overview().jobs)?;
-    shared.things.push(Input::Request(request, None));
+    shared.things.push(Input::Request(request.into(), None));
     Some(Check::Deny)
 }
 

@@ -96,7 +96,7 @@ impl ThingDriver {
                 *next_ticket += 1;
                 request.ticket = waiter.is_some().then_some(*next_ticket);
                 shared.things.waiters.lock().extend(request.ticket.zip(waiter));
-                core.request(request, now);
+                core.request(*request, now);
             }
             Input::Client(thing, session, roles) => core.set_client(&thing, session, roles),
             Input::Setting(key, json) => core.apply_setting(&key, json.as_deref()),

@@ -75,7 +75,7 @@ struct Running {
 }
 
 pub(crate) enum Input {
-    Request(Request, Option<Waiter>),
+    Request(Box<Request>, Option<Waiter>),
     /// A thing, the number of a session, and its roles unless it has gone.
     Client(String, u64, Option<Vec<String>>),
     Setting(String, Option<Bytes>),
@@ -103,7 +103,7 @@ impl ThingService {
 
     /// Makes a request. The caller bounds how many wait.
     pub fn call(&self, request: Request, answer: impl FnOnce(Answer) + Send + 'static) {
-        self.push(Input::Request(request, Some(Waiter::Call(Box::new(answer)))));
+        self.push(Input::Request(request.into(), Some(Waiter::Call(Box::new(answer)))));
     }
 
     /// The state after all earlier inputs.

@@ -14,13 +14,11 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use verge_lake::delta::DeltaSink;
 use verge_lake::lake::LakeError;
+use verge_lake::replays::{REPLAYS, WRITTEN};
 use verge_model::internal::hash::fnv1a;
 use verge_runtime::clock::wall;
 
-const DIRECTORY: &str = "_replays";
-
-/// Where the writes that have succeeded are, for how long, and how many for each sink.
-const WRITTEN: &str = ".written";
+/// For how long the writes that have succeeded are kept, and how many for each sink.
 const WRITTEN_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 const WRITTEN_MAX: usize = 1_024;
 
@@ -35,9 +33,9 @@ pub(crate) struct Entry(String);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JournalError {
-    #[error("{DIRECTORY}: {0}")]
+    #[error("{REPLAYS}: {0}")]
     Lake(#[from] LakeError),
-    #[error("{DIRECTORY}: {0}")]
+    #[error("{REPLAYS}: {0}")]
     Store(#[from] object_store::Error),
 }
 
@@ -58,7 +56,7 @@ impl Entry {
 
 impl Journal {
     pub(crate) fn open(lake: &DeltaSink, sink: &str) -> Result<Self, JournalError> {
-        Ok(Self { store: lake.tables().lake().files(DIRECTORY)?, sink: sink.to_owned() })
+        Ok(Self { store: lake.tables().lake().files(REPLAYS)?, sink: sink.to_owned() })
     }
 
     pub(crate) async fn entries(&self) -> Result<Vec<Entry>, JournalError> {

@@ -39,13 +39,12 @@ impl Gaps {
         (counts.missing, counts.last_at) = (counts.missing.saturating_add(rows), Some(instant()));
     }
 
-    pub(super) fn note_lost_replay(&self, sink: &str, rows: u64) {
-        tracing::error!(
-            sink,
-            rows,
-            "a sink's store had lost replayed dead letters, and has them again"
-        );
+    /// `found` of them were still in the lake, and are written again.
+    pub(super) fn note_lost_replay(&self, sink: &str, rows: u64, found: u64) {
+        let missing = rows.saturating_sub(found);
+        tracing::error!(sink, rows, missing, "a sink's store has lost replayed dead letters");
         let mut counts = self.lock();
+        counts.missing = counts.missing.saturating_add(missing);
         (counts.lost, counts.last_at) = (counts.lost.saturating_add(rows), Some(instant()));
     }
 

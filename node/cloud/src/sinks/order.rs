@@ -12,6 +12,9 @@ use verge_model::{Millis, NodeKey};
 /// A barrier waits so many times as long for rows that are here, and wait themselves.
 const CHAIN_WAITS: u32 = 3;
 
+/// The orders of two nodes may be out of step by so many microseconds.
+const SKEW_MAX: u64 = 1_000_000;
+
 #[derive(Debug)]
 pub(super) struct Order {
     wait: Duration,
@@ -20,6 +23,8 @@ pub(super) struct Order {
     /// The nodes whose rows from this one on nobody waits for, until they have sent it. A node that
     /// comes back with a new disk begins with lower numbers, which are waited for.
     laggards: BTreeMap<NodeKey, u64>,
+    /// The nodes that no [open](Position::open) barrier waits for while this is their last stored row.
+    silent: BTreeMap<NodeKey, Option<u64>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -54,14 +59,25 @@ struct Merge<'a> {
     /// The last row of each node that is stored or merged.
     reached: BTreeMap<NodeKey, u64>,
     ready: BinaryHeap<Reverse<(u64, usize)>>,
-    /// The streams at a barrier, each with what it waits for.
-    waiting: Vec<(usize, Position)>,
+    /// The order of each stream's last merged row.
+    latest: Vec<u64>,
+    waiting: Vec<Barrier>,
     merged: Merged,
+}
+
+/// A barrier at which a stream stands.
+#[derive(Debug, Clone, Copy)]
+struct Barrier {
+    log: usize,
+    order: u64,
+    /// What it waits for, which a later barrier names if it was open.
+    after: Position,
+    was_open: bool,
 }
 
 impl Order {
     pub(super) fn new(wait: Duration) -> Self {
-        Self { wait, stopped: BTreeMap::new(), laggards: BTreeMap::new() }
+        Self { wait, stopped: BTreeMap::new(), laggards: BTreeMap::new(), silent: BTreeMap::new() }
     }
 
     /// The sink has failed, so the time until now says nothing about any node.
@@ -77,11 +93,13 @@ impl Order {
         now: Millis,
     ) -> Merged {
         self.laggards.retain(|node, seq| stored.get(node) < Some(seq));
+        self.silent.retain(|node, seq| stored.get(node) == seq.as_ref());
         let mut pass = Merge::new(group, stored);
         loop {
             pass.take_ready();
             if !pass.pass_barriers(|after| {
                 self.laggards.get(&after.node).is_some_and(|seq| *seq <= after.seq)
+                    || after.is_open() && self.silent.contains_key(&after.node)
             }) && !self.give_up(&pass, now)
             {
                 self.stopped.retain(|_, it| {
@@ -94,7 +112,7 @@ impl Order {
 
     /// Finds a node that has been waited for too long.
     fn give_up(&mut self, pass: &Merge<'_>, now: Millis) -> bool {
-        let waited = pass.waiting.iter().map(|(log, after)| {
+        let waited = pass.waiting.iter().map(|Barrier { log, after, .. }| {
             let (key, seq) = (pass.group[*log].stream, pass.merged.ends[*log]);
             let stop = self.stopped.get(&key).filter(|it| it.seq == seq).copied();
             let stop = stop.unwrap_or(Stop { seq, since: now });
@@ -109,8 +127,13 @@ impl Order {
                 && (*time >= self.wait.saturating_mul(CHAIN_WAITS) || !is_here(after))
         });
         let first = overdue.min_by_key(|(_, after)| (is_here(after), after.seq));
-        self.laggards.extend(first.map(|(_, after)| (after.node, after.seq)));
-        first.is_some()
+        let Some((_, after)) = first else { return false };
+        if after.is_open() {
+            self.silent.insert(after.node, pass.reached.get(&after.node).copied());
+        } else {
+            self.laggards.insert(after.node, after.seq);
+        }
+        true
     }
 }
 
@@ -118,7 +141,8 @@ impl<'a> Merge<'a> {
     fn new(group: &'a [StreamRows], reached: BTreeMap<NodeKey, u64>) -> Self {
         let merged = Merged { ends: vec![0; group.len()], ..Merged::default() };
         let (heads, ready, waiting) = (vec![0; group.len()], BinaryHeap::new(), Vec::new());
-        let mut this = Self { group, heads, reached, ready, waiting, merged };
+        let mut this =
+            Self { group, heads, reached, ready, latest: vec![0; group.len()], waiting, merged };
         (0..group.len()).for_each(|log| this.go_to(log, 0));
         this
     }
@@ -132,7 +156,15 @@ impl<'a> Merge<'a> {
             Some(RowMarks { after: None, order, .. }) => {
                 return self.ready.push(Reverse((order, log)));
             }
-            Some(RowMarks { after: Some(after), .. }) => self.waiting.push((log, after)),
+            Some(RowMarks { after: Some(after), order, author, .. }) => {
+                let later = rows[row..]
+                    .iter()
+                    .map(|(_, it)| RowMarks::parse(&it.client_id, it.published_at));
+                let mut answers = later.filter(|it| it.author == author).filter_map(|it| it.after);
+                let answer = answers.find(|it| it.node == after.node && !it.is_open());
+                let (was_open, after) = (after.is_open(), answer.unwrap_or(after));
+                self.waiting.push(Barrier { log, order, after, was_open });
+            }
             None => {}
         }
         let reached = self.reached.entry(stream.origin).or_default();
@@ -144,20 +176,32 @@ impl<'a> Merge<'a> {
         while let Some(Reverse((order, log))) = self.ready.pop() {
             let row = self.heads[log];
             self.merged.rows.push(Place { log, row, order });
+            self.latest[log] = order;
             self.go_to(log, row + 1);
         }
     }
 
+    /// An open barrier is also met once its node's stream has come to the time after the move.
+    fn is_met(&self, Barrier { order, after, was_open, .. }: &Barrier) -> bool {
+        let is_of_node = |log: usize| self.group[log].stream.origin == after.node;
+        let has_later_row = |(log, latest): (usize, &u64)| {
+            is_of_node(log) && *latest > order.saturating_add(SKEW_MAX)
+        };
+        self.reached.get(&after.node).copied().unwrap_or(0) >= after.seq
+            || *was_open
+                && (self.latest.iter().enumerate().any(has_later_row)
+                    || self.waiting.iter().any(|it| is_of_node(it.log) && it.order > *order))
+    }
+
     /// Returns whether it has passed any.
     fn pass_barriers(&mut self, is_laggard: impl Fn(&Position) -> bool) -> bool {
-        let is_reached = |after: &Position| self.reached.get(&after.node) >= Some(&after.seq);
-        let mut passed =
-            Vec::from_iter(self.waiting.extract_if(.., |(_, after)| is_reached(after)));
+        let mut passed = Vec::from_iter(self.waiting.iter().copied().filter(|it| self.is_met(it)));
         if passed.is_empty() {
-            passed.extend(self.waiting.extract_if(.., |(_, after)| is_laggard(after)));
-            self.merged.given_up.extend(passed.iter().map(|(_, after)| *after));
+            passed.extend(self.waiting.iter().filter(|it| is_laggard(&it.after)));
+            self.merged.given_up.extend(passed.iter().map(|it| it.after));
         }
-        passed.iter().for_each(|(log, _)| self.go_to(*log, self.heads[*log] + 1));
+        self.waiting.retain(|it| passed.iter().all(|passed| passed.log != it.log));
+        passed.iter().for_each(|it| self.go_to(it.log, self.heads[it.log] + 1));
         !passed.is_empty()
     }
 }
@@ -171,16 +215,20 @@ mod tests {
 
     use super::*;
 
-    /// Rows from 1 on. Each is its time, or `NODE:SEQ` for a barrier.
+    /// Rows from 1 on. Each is its time, or `NODE:SEQ` for a barrier; `NODE:?` is open.
     fn stream(node: u64, rows: &str) -> StreamRows {
         let row = |(seq, text): (u64, &str)| {
             let after = text.split_once(':');
             let after = after.map(|(node, seq)| Position {
                 node: NodeKey(node.parse().unwrap()),
-                seq: seq.parse().unwrap(),
+                seq: seq.parse().unwrap_or(u64::MAX),
             });
-            let marks =
-                RowMarks { order: text.parse().unwrap_or(0), author: Some(Author(1)), after };
+            let marks = RowMarks {
+                order: text.parse().unwrap_or(0),
+                author: Some(Author(1)),
+                after,
+                undefined: 0,
+            };
             let (id, published_at) =
                 (MessageId { node: NodeKey(node), incarnation: 1, seq }, UnixMillis(0));
             let client_id = marks.behind("r".into(), published_at);
@@ -235,6 +283,21 @@ mod tests {
         let of_new_disk = [stream(4, "9:1 5")];
         assert_eq!(merge(&mut order, &of_new_disk, &[], 11), (vec![], 0));
         assert_eq!(merge(&mut order, &later, &[(9, 5)], 12), (vec![], 0));
+    }
+
+    #[test]
+    fn an_open_barrier_ends_with_the_old_node_s_answer_or_its_later_rows_and_is_given_up_once() {
+        let with = |new, old| merge(&mut order(), &[stream(1, new), stream(2, old)], &[], 0);
+        assert_eq!(with("2:? 5", "9"), (vec![9], 0));
+        assert_eq!(with("2:? 5 2:1", "9"), (vec![9, 5], 0));
+        assert_eq!(with("2:? 5", "9 2000000"), (vec![9, 2_000_000, 5], 0));
+
+        let (mut order, group) = (order(), [stream(1, "2:? 5 2:? 6")]);
+        let stored = [(2, 7)];
+        assert_eq!(merge(&mut order, &group, &stored, 0), (vec![], 0));
+        assert_eq!(merge(&mut order, &group, &stored, 10), (vec![5, 6], 2));
+        assert_eq!(merge(&mut order, &[stream(3, "2:8 4")], &stored, 11), (vec![], 0));
+        assert_eq!(merge(&mut order, &[stream(4, "2:? 4")], &[(2, 8)], 11), (vec![], 0));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use verge_broker_types::row_marks::micros;
+use verge_broker_types::row_marks::{RowMarks, micros};
 use verge_broker_types::rules::RowSource;
 use verge_broker_types::spans::{Span, Spans, Step};
 use verge_config::dataflow::SinkSection;
@@ -19,6 +19,7 @@ use verge_lake::delta::DeltaSink;
 use verge_lake::ingest::StreamRows;
 use verge_mesh_proto::uplink::StreamKey;
 use verge_model::{NodeId, UnixMillis};
+use verge_rules::Template;
 use verge_runtime::clock::{instant, wall};
 use verge_runtime::stall::Stall;
 use verge_sinks::sink::{Failure, Progress, Row, Sink, within};
@@ -49,6 +50,8 @@ pub(super) struct Writer {
     id_field: Option<String>,
     trace_field: Option<String>,
     order_field: Option<String>,
+    /// The field that makes a Kafka tombstone if it is null.
+    value_field: Option<String>,
     spans: Arc<Spans>,
     timeout: Duration,
     lake: DeltaSink,
@@ -84,6 +87,8 @@ impl Writer {
             id_field,
             trace_field: section.trace_field.clone(),
             order_field: added.order_field.clone(),
+            value_field: (Template::parse(&section.value).ok())
+                .and_then(|it| it.only_field().map(str::to_owned)),
             spans,
             timeout: section.timeout.0.0,
             lake,
@@ -275,6 +280,12 @@ impl Writer {
         let trace = RowSource::parse(&record.client_id).trace;
         let mut row = Row::new((log, Arc::clone(log_id)), seq, nanos, record.payload.clone());
         row.trace = trace;
+        if let Some(name) = &self.value_field
+            && let undefined @ 1.. =
+                RowMarks::parse(&record.client_id, record.published_at).undefined
+        {
+            row.remove_if_undefined(name, undefined);
+        }
         let id = self.id_field.clone().map(|name| (name, row.id()));
         let trace = trace.and_then(|trace| Some((self.trace_field.clone()?, trace.to_string())));
         row.extend(id.into_iter().chain(trace));

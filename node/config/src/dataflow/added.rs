@@ -6,10 +6,13 @@ use serde::{Deserialize, Serialize};
 use verge_client::Address;
 use verge_mesh_proto::uplink::is_stream_name;
 
-use super::{BridgeSection, SinkSection, applies};
+use super::{BridgeSection, SinkKind, SinkSection, applies};
 use crate::ConfigError;
 use crate::check::wrong;
 use crate::text::{Span, SpanOrNever, Text};
+
+/// The tables that every lake can have.
+const OWN_TABLES: [&str; 3] = ["messages", "dead_letters", "dead_letters_settled"];
 
 /// Most entries of `bridges.fallback_urls`, `sinks.upsert` and `sinks.message_indexes`.
 const LIST_MAX: usize = 16;
@@ -89,6 +92,9 @@ pub struct TableSection {
     pub name: String,
     /// In place of `lake.retention`.
     pub retention: Text<SpanOrNever>,
+    /// No sink of this process writes it.
+    #[serde(default)]
+    pub without_sink: bool,
 }
 
 /// What is wrong with an added key of an entry.
@@ -110,6 +116,8 @@ enum Fault {
     Fallback(String),
     #[error("name: expected a table's name, which no other entry has")]
     TableName,
+    #[error("name: no sink of this file writes {0:?}; correct it, or set without_sink = true")]
+    UnknownTable(String),
     #[error("retention: \"0s\" would delete every row: set an age, or never")]
     NoRetention,
 }
@@ -174,10 +182,16 @@ impl AddedBridge {
 }
 
 impl AddedLake {
-    fn check_table(&self, table: &TableSection) -> Result<(), Fault> {
+    fn check_table(&self, table: &TableSection, sinks: &[SinkSection]) -> Result<(), Fault> {
         let namesakes = self.tables.iter().filter(|it| it.name == table.name).count();
         if !is_stream_name(&table.name) || namesakes > 1 {
             return Err(Fault::TableName);
+        }
+        // With a slip in the name, the general retention would delete what was to be kept.
+        let writes =
+            |it: &SinkSection| it.kind == SinkKind::Delta && it.table.as_ref() == Some(&table.name);
+        if !(table.without_sink || OWN_TABLES.contains(&&*table.name) || sinks.iter().any(writes)) {
+            return Err(Fault::UnknownTable(table.name.clone()));
         }
         let is_zero = table.retention.0.0.is_some_and(|age| age.is_zero());
         if is_zero { Err(Fault::NoRetention) } else { Ok(()) }
@@ -197,7 +211,7 @@ pub(crate) fn check(
         "bridges",
         added.bridges.iter().zip(&config.bridges).map(|(it, section)| it.check(section)),
     )?;
-    each("lake.tables", tables.iter().map(|it| added.lake.check_table(it)))
+    each("lake.tables", tables.iter().map(|it| added.lake.check_table(it, &config.sinks)))
 }
 
 fn each(list: &str, outcomes: impl Iterator<Item = Result<(), Fault>>) -> Result<(), ConfigError> {
@@ -238,6 +252,8 @@ mod tests {
             ("lake.tables=[{ name = 'messages', retention = 'never' }]".into(), ""),
             ("lake.tables=[{ name = 'messages', retention = '0s' }]".into(), "every row"),
             ("lake.tables=[{ name = 'Messages', retention = '1d' }]".into(), "tables[0].name"),
+            ("lake.tables=[{ name = 'message', retention = '1d' }]".into(), "without_sink"),
+            ("lake.tables=[{ name = 'old', retention = '1d', without_sink = true }]".into(), ""),
         ] {
             let mut loader = Loader::new();
             loader.set(&setting).unwrap();

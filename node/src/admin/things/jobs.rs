@@ -252,7 +252,7 @@ fn name_for<'a>(spec: &Spec, file: &'a Manifest) -> Result<Option<&'a str>, ApiE
     let of_things = spec.things.iter().map(|it| &it[..it.rfind('/').map_or(0, |at| at + 1)]);
     let mountpoints: BTreeSet<&str> =
         of_things.chain(spec.role.as_ref().map(|_| &*spec.mountpoint)).collect();
-    let mut names = BTreeSet::new();
+    let mut names = BTreeSet::<&str>::new();
     for mountpoint in mountpoints {
         names.insert(file.names().find(|it| it.starts_with(mountpoint)).ok_or_else(|| {
             ApiError::invalid(format!(

@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use deltalake::arrow::array::RecordBatch;
 use deltalake::arrow::util::display::{ArrayFormatter, FormatOptions};
+use futures::TryStreamExt as _;
 use verge_model::UnixMillis;
 use verge_sinks::sink::{DEAD_LETTERS, SETTLED_LETTERS};
 
 use super::delete::delete_rows;
 use super::{plan, read};
 use crate::data_file::DataFiles;
+use crate::replays::{REPLAYS, WRITTEN};
 use crate::table::{TableError, failed};
 use crate::tables::Tables;
 
@@ -33,9 +35,10 @@ pub(super) async fn expire(
     if expired.is_empty() || !tables.has(SETTLED_LETTERS).await? {
         return Ok(0);
     }
-    let mut rows = 0;
+    let (mut rows, replayed) = (0, replayed_within(tables, retention, now).await?);
     for day in days(&expired) {
-        let settled = settled_on(tables, day).await?;
+        let mut settled = settled_on(tables, day).await?;
+        settled.retain(|key| !replayed.contains(key));
         let choose = |batch: &RecordBatch| -> Result<Vec<bool>, TableError> {
             Ok(keys(batch)?.iter().map(|key| settled.contains(key)).collect())
         };
@@ -66,6 +69,28 @@ pub(super) async fn keep_needed(
         expired.retain(|_, file| !needed.contains(&file.day));
     }
     Ok(())
+}
+
+/// The keys of the letters that were replayed so lately. A store that is restored needs them again.
+async fn replayed_within(
+    tables: &Tables,
+    retention: Duration,
+    now: UnixMillis,
+) -> Result<BTreeSet<String>, TableError> {
+    let store = tables.lake().files(REPLAYS).map_err(failed)?;
+    let files: Vec<_> = store.list(Some(&WRITTEN.into())).try_collect().await.map_err(failed)?;
+    let mut keys = BTreeSet::new();
+    for file in files {
+        let written_at =
+            UnixMillis(u64::try_from(file.last_modified.timestamp_millis()).unwrap_or(0));
+        let below =
+            file.location.as_ref().strip_prefix(WRITTEN).and_then(|it| it.strip_prefix('/'));
+        let place = below.and_then(|it| it.rsplit_once('/'));
+        let Some((sink, _)) = place.filter(|_| now.since(written_at) < retention) else { continue };
+        let ids = read::content(&store, file.location.as_ref()).await?.unwrap_or_default();
+        keys.extend(String::from_utf8_lossy(&ids).lines().map(|id| format!("{sink}/{id}/")));
+    }
+    Ok(keys)
 }
 
 fn days(files: &DataFiles) -> BTreeSet<Option<i32>> {

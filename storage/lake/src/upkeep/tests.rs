@@ -189,6 +189,29 @@ async fn retention_is_by_table_and_keeps_a_dead_letter_until_it_is_settled() {
 }
 
 #[tokio::test]
+async fn a_replayed_letter_stays_for_the_retention_after_its_replay() {
+    let mut kept = Kept::new().await;
+    for table in [DEAD_LETTERS, SETTLED_LETTERS] {
+        kept.sink.commit(table, &[rows("a", 1, 0, 1..=2)]).await.unwrap();
+    }
+    let sql = "SELECT topic, concat(origin, '/', log_id, '/', seq) FROM dead_letters WHERE seq = 2";
+    let letter = kept.lake.ask(sql, Format::Csv).await;
+    let (sink, id) = letter.lines().nth(1).unwrap().split_once(',').unwrap();
+    let directory = kept.path("_replays").join(".written").join(sink);
+    fs::create_dir_all(&directory).unwrap();
+    fs::write(directory.join("hash"), format!("{id}\n")).unwrap();
+    let day = Duration::from_secs(86_400);
+    let replayed_at = wall().max(rows("a", 1, 0, 1..=1).rows[0].1.published_at) + 5 * day;
+    let file = fs::File::open(directory.join("hash")).unwrap();
+    file.set_modified(std::time::UNIX_EPOCH + Duration::from_millis(replayed_at.0)).unwrap();
+    for (later, left) in [(day / 2, 1), (2 * day, 0)] {
+        kept.finish(Settings { retention: Some(day), ..DEFAULTS }, replayed_at + later).await;
+        let found = kept.lake.ask("SELECT seq FROM dead_letters", Format::Csv).await;
+        assert_eq!(found.lines().skip(1).count(), left);
+    }
+}
+
+#[tokio::test]
 async fn a_damaged_file_does_not_stop_the_compaction_of_others() {
     let mut kept = Kept::new().await;
     kept.trickle(1..=12).await;

@@ -116,13 +116,15 @@ impl Heard {
 impl Session {
     /// Keeps the trailer of a frame until its header is taken in. Returns what follows it.
     pub(in crate::shard) fn note_trailer(&mut self, segment: Claim, frame: &[u8]) -> Option<Tails> {
+        let is_served = self.moving.claiming().is_none() || self.moving.state.is_deferred();
         let segment = self.moving.segment_mut(segment).filter(|it| it.import.is_asking())?;
         let (trailer, rest) = postcard::take_from_bytes(holders::after_marks(frame)).ok().unzip();
         segment.trailer = trailer;
         segment.had_rival |= segment.trailer.as_ref().is_some_and(|it| it.had_rival);
         let senders = segment.trailer.as_mut().map(|it| std::mem::take(&mut it.senders));
         segment.senders = senders.unwrap_or_default();
-        postcard::from_bytes(rest?).ok()
+        let tails = rest.and_then(|it| postcard::from_bytes::<Tails>(it).ok());
+        Some(tails.unwrap_or_default().late_if(is_served))
     }
 
     /// Merges the receipts of a header, whose segments are known by now.

@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 pub use verge_broker_types::options::Unreachable;
+use verge_broker_types::row_marks::Author;
 use verge_model::{ClientKey, NodeKey, Now};
 use verge_mqtt_proto::ReasonCode;
 
 use super::machine::{MoveEvent, Registry, SegmentEvent};
+use crate::rules::order::Move;
 use crate::shard::Shard;
 use crate::shard::api::Answered;
 use crate::shard::api::{ConnId, SessionNo, ShardConfig};
@@ -114,6 +116,12 @@ impl Shard {
             .filter(|log| moves.segments.get(log).is_some_and(|it| it.state.awaits_header()));
         if let Some(log) = silent {
             moves.segments.entry(log).and_modify(|segment| segment.state.apply(SegmentEvent::Skip));
+            if moves.segments.get(&log).is_some_and(|it| it.import.is_asking())
+                && !self.shared.places.is_forgotten(log.node)
+            {
+                let left = Move { author: Author::of(&session.client.author()), from: log.node };
+                left.leave_open(&self.shared, &mut self.turn.batch, now);
+            }
             self.journal.unreachable(session, log);
         }
         if !present {

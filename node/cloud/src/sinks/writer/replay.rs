@@ -53,7 +53,9 @@ impl Writer {
             let found = dead_letters::open(&self.lake, &choice, (0, 2 * count)).await;
             let (letters, _) = found.map_err(|error| Failure::Unavailable(error.to_string()))?;
             match self.write_entry(&letters, entry).await {
-                Ok(()) => self.gaps.note_lost_replay(&self.name, count as u64),
+                Ok(()) => {
+                    self.gaps.note_lost_replay(&self.name, count as u64, letters.len() as u64)
+                }
                 Err(failure @ (Failure::Rejected(_) | Failure::Refused(_) | Failure::At(_))) => {
                     tracing::error!(sink = self.name, %failure, "a store has lost replayed dead letters, and refuses them");
                     refused += count as u64;
