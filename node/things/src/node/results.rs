@@ -7,8 +7,10 @@ use serde_json::{Map, Value, json};
 
 use super::Things;
 use crate::jobs::execution::Execution;
+use crate::jobs::id_of;
 use crate::jobs::requests::Executions;
 use crate::request::{Checks, Fit, Rejection};
+use crate::table::Key;
 use crate::{Operation, Request, Status};
 
 impl Things {
@@ -34,12 +36,21 @@ impl Things {
             let outcome = self.carry_out(request, is_known, news);
             return self.keep_result(request, known.as_ref(), outcome);
         };
-        if !(is_current && self.is_writable) {
+        if !(is_current && self.is_writable) || self.awaits_job(&request.thing, id)? {
             self.unplaced.keep(request, &self.table);
         } else if self.is_for((request, fit), id, known.as_ref()) {
             return self.carry_out(request, is_known, news);
         }
         Ok(json!({}))
+    }
+
+    /// After a cut, the execution of a new job with an old id can come before that job's setting.
+    fn awaits_job(&self, thing: &str, id: &str) -> Result<bool, Rejection> {
+        let is_unknown = |job: &String| {
+            id_of(job) == id && !self.jobs.all.contains_key(job) && !self.jobs.deleted.contains(job)
+        };
+        let keys = self.table.keys_of(thing)?;
+        Ok(keys.iter().any(|it| matches!(it, Key::Execution { job, .. } if is_unknown(job))))
     }
 
     /// Whether a kept result is that of a job's present execution. After a retry, or for a new job with

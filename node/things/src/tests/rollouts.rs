@@ -339,3 +339,26 @@ fn a_forced_cancellation_ends_what_has_started_behind_a_cut_and_the_thing_is_tol
         assert_eq!(told(&mut mesh, 1, "car"), json!([(!is_forced).then_some("j")]));
     }
 }
+
+#[test]
+fn a_kept_result_waits_for_the_setting_of_the_job_that_has_replaced_the_known_one() {
+    let mut mesh = Mesh::new(1, 1);
+    mesh.issue("j/1", Some(Spec::default()));
+    mesh.connect(1, "car");
+    mesh.leave(1, "car");
+    mesh.split(&[1]);
+    let spec = Spec { role: Some("bus".into()), percent: 100, stop_after: 1, ..Spec::default() };
+    let replace = |node: &mut Node| {
+        node.things.apply_setting("j/1", None);
+        node.things.apply_setting("j/2", Some(json!(spec).to_string().as_bytes()));
+    };
+    replace(&mut mesh.nodes[0]);
+    mesh.connect(0, "car");
+    mesh.ask(0, "car/jobs/start-next", "");
+    finish_at_cut_unit(&mut mesh, "SUCCEEDED");
+    mesh.split(&[]);
+    mesh.wait(5_000);
+    replace(&mut mesh.nodes[1]);
+    mesh.wait(5_000);
+    assert_eq!(mesh.count(Status::Succeeded), 1);
+}
