@@ -181,7 +181,7 @@ impl Head {
     }
 
     pub(crate) fn is_stopped(&self, job: &Job) -> bool {
-        self.stopped.contains(&job.stop.firm) || self.stopped.contains(&job.stop.provisional)
+        job.stop.find(|it| self.stopped.contains(it)).is_some()
     }
 
     fn next_seq(&mut self, run: u64) -> u64 {

@@ -145,12 +145,6 @@ impl JobState {
         Amendment::Resume(self.job.spec.resumption.next(&self.tally))
     }
 
-    /// Whether it is stopped, or has been resumed.
-    #[must_use]
-    pub fn has_stopped(&self) -> bool {
-        self.is_stopped || self.job.spec.resumption.round > 0
-    }
-
     /// The selected things of its list that it was not offered to; `None` for a role.
     #[must_use]
     pub fn waiting(&self) -> Option<u64> {

@@ -73,13 +73,13 @@ pub(super) struct Force {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Mixed {
-    /// Also beside a node of an earlier release, which cancels the queued executions of its clients.
+    /// Also beside a node of an earlier release, whose clients may then not get the job.
     #[serde(default)]
     force: bool,
 }
 
 impl Mixed {
-    /// The job to resume or retry. A node of an earlier release never lifts a stop.
+    /// The job to resume or retry. A node of an earlier release knows neither.
     pub(super) fn job(
         &self,
         admin: &Admin,
@@ -87,11 +87,11 @@ impl Mixed {
         id: &str,
     ) -> Result<JobState, ApiError> {
         let (earlier, state) = (overview.earlier_peer, named(overview, id)?);
-        let Some(key) = earlier.filter(|_| state.has_stopped() && !self.force) else {
+        let Some(key) = earlier.filter(|_| !self.force) else {
             return Ok(state);
         };
         Err(conflict(format!(
-            "{} runs an earlier release, which would cancel this job for its clients: upgrade it, \
+            "{} runs an earlier release, where this would not work: upgrade it, \
              or use force",
             admin.member_name(key).as_deref().unwrap_or("a node")
         )))

@@ -132,7 +132,7 @@ struct Forced {
 #[derive(Debug, Args)]
 struct Mixed {
     id: String,
-    /// Also beside a node of an earlier release, which cancels the job for its clients
+    /// Also beside a node of an earlier release, whose clients may then not get the job
     #[arg(long)]
     force: bool,
 }

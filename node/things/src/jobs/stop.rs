@@ -15,12 +15,15 @@ pub(crate) struct StopNames {
     /// In the first round it is the job's key, as in earlier releases.
     pub(crate) firm: String,
     pub(crate) provisional: String,
+    pub(crate) followed: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stop {
     Firm,
     Provisional,
+    /// Another replica's provisional one. No replica follows it in turn, so it ends with that.
+    Followed,
 }
 
 /// How many executions have finished, as the failure rate groups them.
@@ -52,7 +55,20 @@ pub(crate) struct Baseline {
 impl StopNames {
     pub(crate) fn new(key: &str, round: u32) -> Self {
         let firm = if round == 0 { key.to_owned() } else { format!("{key}#{round}") };
-        Self { provisional: format!("{firm}?"), firm }
+        Self { provisional: format!("{firm}?"), followed: format!("{firm}??"), firm }
+    }
+
+    pub(crate) fn of(&self, stop: Stop) -> &String {
+        match stop {
+            Stop::Firm => &self.firm,
+            Stop::Provisional => &self.provisional,
+            Stop::Followed => &self.followed,
+        }
+    }
+
+    /// The strongest that is among some names.
+    pub(crate) fn find(&self, has: impl Fn(&String) -> bool) -> Option<Stop> {
+        [Stop::Firm, Stop::Provisional, Stop::Followed].into_iter().find(|it| has(self.of(*it)))
     }
 
     /// The key of the job in a name.
@@ -93,8 +109,8 @@ impl Resumption {
 impl Baseline {
     /// For a node that has these counts when it learns of a resumption. A unit only ever has a part.
     pub(crate) fn new(resumption: Resumption, tally: &Tally, is_replica: bool) -> Self {
-        let results = Results::of(tally);
-        let expected = if is_replica { resumption.results } else { results };
+        let expected = if is_replica { resumption.results } else { Results::of(tally) };
+        let results = expected.combine(Results::of(tally), u64::min);
         Self { round: resumption.round, results, awaited: expected.without(results) }
     }
 

@@ -409,7 +409,9 @@ impl Things {
         self.undeleted.iter().for_each(|it| self.table.unset(it.to_vec()));
         // Before any merge, so that they are stamped as if the node had not stopped.
         for request in self.restored.clone() {
-            let is_known = self.mesh.is_replica || self.table.has_copy(&request.thing);
+            // A result may have been kept because the copy is too old for it.
+            let is_known = self.mesh.is_replica
+                || self.table.has_copy(&request.thing) && !self.can_keep(&request);
             drop(self.answer(&request, is_known));
         }
         for request in self.unplaced.take_known(|id| self.jobs.current().any(|it| it.id() == id)) {

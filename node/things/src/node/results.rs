@@ -28,6 +28,12 @@ impl Things {
         let Some(id) = id.filter(|_| !is_current || request.checks.fit.is_some()) else {
             return match self.carry_out(request, is_known, news) {
                 Err(Rejection::NoExecution) => self.answer_without_execution(request),
+                // A result that nobody waits for, of a job that is not listed.
+                Err(Rejection::Unreachable)
+                    if request.ticket.is_none() && self.can_keep(request) =>
+                {
+                    self.answer_without_execution(request)
+                }
                 outcome => outcome,
             };
         };
@@ -42,6 +48,11 @@ impl Things {
             return self.carry_out(request, is_known, news);
         }
         Ok(json!({}))
+    }
+
+    /// Whether it is a result that would be kept.
+    pub(super) fn can_keep(&self, request: &Request) -> bool {
+        request.row.is_some() && self.unplaced.has_room() && result_of(request).is_some()
     }
 
     /// After a cut, the execution of a new job with an old id can come before that job's setting.

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use verge_model::Millis;
 use verge_storage::StoreError;
 
 use super::rounds::Asker;
-use super::watches::Watch;
 use super::{Things, copies, stops};
 use crate::Status;
 use crate::frame::Claim;
@@ -67,17 +66,22 @@ impl Things {
     /// clocks say. One with `version` gathers anyway.
     fn must_ask_replicas(&self, request: &Request) -> bool {
         let Request { thing, operation, checks, .. } = request;
-        let may_lack_write = |watch: &Watch| {
-            (request.topic.is_none() || !watch.has_had_client)
-                && watch.replicas_asked_at <= request.queued_at
+        let Some(watch) = self.watches.get(thing) else { return false };
+        let is_own_report = |fields: &Map<String, Value>| {
+            request.topic.is_some()
+                && watch.has_had_client
+                && fields
+                    .get("state")
+                    .and_then(Value::as_object)
+                    .is_some_and(|it| !it.contains_key("desired"))
         };
         matches!(operation, Operation::Update(_) | Operation::Delete(_))
             && self.mesh.is_replica
             && !self.mesh.homes.is_empty()
             && request.ticket.is_some()
             && checks.verdict.is_none()
-            && self.watches.get(thing).is_some_and(may_lack_write)
-            && request.fields().is_ok_and(|it| !it.contains_key("version"))
+            && watch.replicas_asked_at <= request.queued_at
+            && request.fields().is_ok_and(|it| !it.contains_key("version") && !is_own_report(&it))
     }
 
     fn ask_replicas(&mut self, mut request: Request, now: Millis) {
@@ -183,10 +187,8 @@ impl Things {
     ) -> Result<Value, Rejection> {
         let (Request { thing, operation, ticket, .. }, fields) = (request, request.fields()?);
         // Nobody would repeat a Will or a request from before a restart, and its change merges later.
-        if !is_known
-            && (ticket.is_some() || !operation.writes())
-            && !self.continues_execution(request, &fields)
-        {
+        let is_last_chance = ticket.is_none() && operation.writes() && !self.can_keep(request);
+        if !is_known && !is_last_chance && !self.continues_execution(request, &fields) {
             return Err(if self.is_writable { Rejection::Unreachable } else { Rejection::Disk });
         }
         if operation.writes() && !self.is_writable {
@@ -257,11 +259,12 @@ impl Things {
             }
             Operation::Retry(id) => {
                 let job = self.job_of(thing, id)?;
+                let state = self.with_jobs(thing, news, |it| it.retry(id))??;
                 // The retry lowers the failure rate, which must not resume the job.
                 if self.mesh.is_replica && self.table.head.is_stopped(&job) {
                     self.table.head.stopped.insert(job.stop.firm.clone());
                 }
-                self.with_jobs(thing, news, |it| it.retry(id))?
+                Ok(state)
             }
             Operation::Summary => Ok(self.summary(thing)?),
             Operation::Unknown => Err(Rejection::Topic),

@@ -44,7 +44,7 @@ impl Stops {
             mesh.is_replica && now < *self.recovers_until.get_or_insert(now + RECOVERY);
         let is_in_force = |name: &String| {
             let key = StopNames::key_in(name);
-            let is_of_round = |job: &Job| [&job.stop.firm, &job.stop.provisional].contains(&name);
+            let is_of_round = |job: &Job| job.stop.find(|it| it == name).is_some();
             !jobs.deleted.contains(key) && jobs.all.get(key).is_none_or(|it| is_of_round(it))
         };
         table.head.stopped.retain(is_in_force);
@@ -73,17 +73,17 @@ impl Stops {
                     .then(|| failing_since.remove(&job.key).unwrap_or(now));
                 self.failing_since.extend(since.map(|it| (job.key.clone(), it)));
                 let is_confirmed = since.is_some_and(|it| it + CONFIRMATION <= now);
-                stop.map(|_| if is_confirmed { Stop::Firm } else { Stop::Provisional })
+                // After an absence, this node may not know which of the failures are new.
+                let followed = homes().any(|it| it == Stop::Provisional).then_some(Stop::Followed);
+                stop.map(|_| if is_confirmed { Stop::Firm } else { Stop::Provisional }).or(followed)
             } else if mesh.homes.is_empty() {
                 was_stopped.then_some(Stop::Provisional)
             } else {
-                homes().next()
+                homes().next().map(|_| Stop::Followed)
             };
             table.head.stopped.remove(&job.stop.provisional);
-            table.head.stopped.extend(stop.map(|it| match it {
-                Stop::Firm => job.stop.firm.clone(),
-                Stop::Provisional => job.stop.provisional.clone(),
-            }));
+            table.head.stopped.remove(&job.stop.followed);
+            table.head.stopped.extend(stop.map(|it| job.stop.of(it).clone()));
             match (was_stopped, stop.is_some()) {
                 (false, true) => tracing::warn!(
                     job = job.id(),
@@ -134,6 +134,5 @@ fn keep_baseline(job: &Job, is_replica: bool, table: &mut Table) -> Result<(), S
 
 fn told_by(peer: &Peer, job: &Job) -> Option<Stop> {
     let stopped = &peer.hello.as_ref()?.stopped;
-    let firm = stopped.contains(&job.stop.firm).then_some(Stop::Firm);
-    firm.or_else(|| stopped.contains(&job.stop.provisional).then_some(Stop::Provisional))
+    job.stop.find(|it| stopped.contains(it))
 }

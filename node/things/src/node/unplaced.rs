@@ -37,11 +37,14 @@ impl Unplaced {
         self.by_row.len()
     }
 
+    pub(super) fn has_room(&self) -> bool {
+        let bytes: usize = self.by_row.values().map(Request::payload_bytes).sum();
+        self.len() < RESULTS_MAX && bytes < BYTES_MAX
+    }
+
     /// Returns whether it is stored and has room.
     pub(super) fn keep(&mut self, request: &Request, table: &Table) -> bool {
-        let bytes: usize = self.by_row.values().map(Request::payload_bytes).sum();
-        let has_room = self.len() < RESULTS_MAX && bytes < BYTES_MAX;
-        let Some(row) = request.row.clone().filter(|_| has_room) else { return false };
+        let Some(row) = request.row.clone().filter(|_| self.has_room()) else { return false };
         let age = match request.received_at {
             at if at < CLOCK_SET_SINCE => 0,
             at => table.now.0.saturating_sub(at.0),

@@ -362,3 +362,56 @@ fn a_kept_result_waits_for_the_setting_of_the_job_that_has_replaced_the_known_on
     mesh.wait(5_000);
     assert_eq!(mesh.count(Status::Succeeded), 1);
 }
+
+#[test]
+fn a_restart_changes_nothing_for_a_kept_result() {
+    for is_retried in [false, true] {
+        let mut mesh = Mesh::new(1, 1);
+        mesh.issue("j/1", Some(Spec::default()));
+        mesh.connect(0, "car");
+        mesh.ask(0, "car/jobs/start-next", "");
+        mesh.split(&[1]);
+        let version = (!is_retried).then_some(2);
+        let body = json!({"status": "FAILED", "expectedVersion": version});
+        let (mut result, mut batch) = (mesh.request("car/jobs/j/update", body), Batch::new());
+        result.store(1, &mut batch);
+        mesh.nodes[1].store.commit(&[batch], true).unwrap();
+        assert_eq!(mesh.answer_to(1, result).get("code"), None);
+        mesh.wait(1_000);
+        if is_retried {
+            finish(&mut mesh, 0, "car", "FAILED");
+            mesh.operate(0, "car", Operation::Retry("j".into()));
+            mesh.ask(0, "car/jobs/start-next", "");
+            mesh.wait(2_000);
+        }
+        mesh.restart(1, true);
+        mesh.split(&[]);
+        mesh.wait(5_000);
+        assert_eq!(mesh.count(if is_retried { Status::InProgress } else { Status::Failed }), 1);
+        assert_eq!(mesh.nodes[1].things.overview().unsent, 0);
+    }
+}
+
+#[test]
+fn a_regional_node_that_has_missed_a_retry_follows_the_next_stop_for_as_long_as_that_lasts() {
+    let mut mesh = Mesh::new(2, 0);
+    mesh.issue("j/1", Some(Spec { stop_percent: Some(60), ..Spec::default() }));
+    ["a", "b", "c", "d"].into_iter().for_each(|it| mesh.connect(0, it));
+    mesh.split(&[1]);
+    ["a", "b"].into_iter().for_each(|it| drop(finish(&mut mesh, 0, it, "FAILED")));
+    resume(&mut mesh);
+    for thing in ["a", "b"] {
+        mesh.operate(0, thing, Operation::Retry("j".into()));
+    }
+    mesh.restart(1, false);
+    mesh.split(&[]);
+    mesh.wait(3_000);
+    ["a", "b"].into_iter().for_each(|it| drop(finish(&mut mesh, 0, it, "FAILED")));
+    assert_eq!([0, 1].map(|it| status(&mesh, it)), ["STOPPED"; 2]);
+    assert_eq!(
+        mesh.operate(0, "c", Operation::Retry("j".into()))["code"],
+        "InvalidStateTransition"
+    );
+    ["c", "d"].into_iter().for_each(|it| drop(finish(&mut mesh, 0, it, "SUCCEEDED")));
+    assert_eq!([0, 1].map(|it| status(&mesh, it)), ["IN_PROGRESS"; 2]);
+}
