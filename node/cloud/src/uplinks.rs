@@ -305,7 +305,10 @@ impl Uplinks {
             Output::MemberUp(info) => {
                 tracing::info!(node = %info.node_id, role = %info.role, "member up");
             }
-            Output::MemberDown(node) => tracing::info!(%node, "member down"),
+            Output::MemberDown(node) => {
+                tracing::info!(%node, "member down");
+                self.sinks.iter().for_each(|it| it.peer_time.set(node.key(), None));
+            }
             Output::DiskBehind { incarnation, .. } => {
                 return Err(UplinksError::DiskBehind(incarnation));
             }
@@ -384,6 +387,9 @@ impl Uplinks {
 
     /// Does what the receiver decided.
     fn perform(&mut self) {
+        while let Some((node, base)) = self.member.core_mut().poll_peer_clock() {
+            self.sinks.iter().for_each(|it| it.peer_time.set(node, Some(base)));
+        }
         while let Some(output) = self.receiver.poll_output() {
             match output {
                 ReceiverOutput::Send { peer, frame } => {

@@ -22,13 +22,22 @@ const WAIT_WHILE_IDLE: Duration = Duration::from_secs(300);
 /// Most questions of other nodes that are remembered.
 const ASKERS_MAX: usize = 4_096;
 
-/// What the webhooks of two nodes say about the rows of an author, up to a sequence of the old node.
+/// What the webhooks of two nodes say about the rows of an author at the old node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Frame {
     pub(super) stream: u16,
     author: u32,
-    upto: u64,
+    scope: Scope,
     word: Word,
+}
+
+/// The rows that a question is about. Variants are only added, at the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Scope {
+    Upto(u64),
+    /// For an [open](Position::open) barrier: all, but for those behind a barrier with a greater order
+    /// than this. The client has returned then, and they may wait for the node that asks.
+    Before(u64),
 }
 
 /// Variants are only added, at the end.
@@ -48,7 +57,7 @@ pub(super) struct Order {
     /// The rows that wait, each with its order key, and how many each key has.
     held: BTreeMap<u64, u64>,
     held_keys: HashMap<u64, usize>,
-    askers: BTreeMap<(NodeKey, Author, u64), Asker>,
+    askers: BTreeMap<(NodeKey, Author, Scope), Asker>,
     pub(super) frames: VecDeque<(NodeKey, Frame)>,
     /// Rows that wait no longer, with their keys.
     pub(super) released: VecDeque<(u64, u64)>,
@@ -56,9 +65,10 @@ pub(super) struct Order {
     pub(super) given_up: u64,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct Barrier {
     author: Author,
+    order: u64,
     after: Position,
     read_at: Millis,
     ask_at: Millis,
@@ -77,15 +87,17 @@ impl Order {
         Self { stream, ..Self::default() }
     }
 
-    pub(super) fn add_barrier(&mut self, seq: u64, author: Author, after: Position, now: Millis) {
+    /// `order` is the barrier's own.
+    pub(super) fn add_barrier(
+        &mut self,
+        seq: u64,
+        (author, order): (Author, u64),
+        after: Position,
+        now: Millis,
+    ) {
         let until = now + WAIT_WHILE_IDLE;
-        // A node that has not answered the move is not asked.
-        let (ask_at, silent_since) = if after.is_open() { (until, Some(now)) } else { (now, None) };
-        let barrier = Barrier { author, after, read_at: now, ask_at, silent_since, until };
-        let is_answered = |it: &&mut Barrier| {
-            !after.is_open() && (it.author, it.after) == (author, Position::open(after.node))
-        };
-        self.barriers.values_mut().filter(is_answered).for_each(|open| *open = barrier);
+        let barrier =
+            Barrier { author, order, after, read_at: now, ask_at: now, silent_since: None, until };
         self.barriers.insert(seq, barrier);
         self.open.insert(seq, author);
     }
@@ -129,12 +141,13 @@ impl Order {
     }
 
     pub(super) fn handle_frame(&mut self, from: NodeKey, frame: Frame, now: Millis) {
-        let (author, after) = (Author(frame.author), Position { node: from, seq: frame.upto });
-        let is_meant = |it: &Barrier| it.author == author && it.after == after;
+        let (author, scope) = (Author(frame.author), frame.scope);
+        let is_meant =
+            |it: &Barrier| (it.after.node, it.author, it.scope()) == (from, author, scope);
         match frame.word {
             Word::Ask if self.askers.len() < ASKERS_MAX => {
                 let asker = Asker { until: now + 2 * PAUSE_MAX, is_answered: false };
-                self.askers.insert((from, author, frame.upto), asker);
+                self.askers.insert((from, author, scope), asker);
             }
             Word::Ask => {}
             Word::Waiting => {
@@ -147,13 +160,13 @@ impl Order {
         }
     }
 
-    /// Asks, answers and gives up. All rows before `next` have been added.
-    pub(super) fn step(&mut self, next: u64, now: Millis) {
+    /// Asks, answers and gives up. All rows before `next` have been added, and with `is_at_end` all others.
+    pub(super) fn step(&mut self, next: u64, is_at_end: bool, now: Millis) {
         self.given_up += self.end_barriers(|it| it.deadline() <= now);
         let stream = self.stream;
         for it in self.barriers.values_mut().filter(|it| it.ask_at <= now) {
             (it.ask_at, it.silent_since) = (now + ASK_AGAIN, it.silent_since.or(Some(now)));
-            let frame = Frame { stream, author: it.author.0, upto: it.after.seq, word: Word::Ask };
+            let frame = Frame { stream, author: it.author.0, scope: it.scope(), word: Word::Ask };
             self.frames.push_back((it.after.node, frame));
         }
         if self.askers.is_empty() {
@@ -161,12 +174,17 @@ impl Order {
         }
         let firsts: BTreeMap<Author, u64> =
             self.open.iter().rev().map(|(seq, it)| (*it, *seq)).collect();
-        self.askers.retain(|&(node, Author(author), upto), asker| {
-            let is_settled =
-                upto < next && firsts.get(&Author(author)).is_none_or(|first| *first > upto);
+        self.askers.retain(|&(node, Author(author), scope), asker| {
+            let first = firsts.get(&Author(author));
+            let is_settled = match scope {
+                Scope::Upto(seq) => seq < next && first.is_none_or(|first| *first > seq),
+                Scope::Before(order) => first.map_or(is_at_end, |first| {
+                    self.barriers.get(first).is_some_and(|it| it.order > order)
+                }),
+            };
             if is_settled || !std::mem::replace(&mut asker.is_answered, true) {
                 let word = if is_settled { Word::Settled } else { Word::Waiting };
-                self.frames.push_back((node, Frame { stream, author, upto, word }));
+                self.frames.push_back((node, Frame { stream, author, scope, word }));
             }
             !is_settled && now < asker.until
         });
@@ -205,6 +223,10 @@ impl Order {
 }
 
 impl Barrier {
+    fn scope(&self) -> Scope {
+        if self.after.is_open() { Scope::Before(self.order) } else { Scope::Upto(self.after.seq) }
+    }
+
     fn deadline(&self) -> Millis {
         self.silent_since.map_or(self.until, |since| self.until.min(since + SILENCE_MAX))
     }
@@ -223,7 +245,7 @@ mod tests {
         let (mut old, mut new) = (Order::new(0), Order::new(0));
         old.add_row(4, Author(8), 8);
         old.add_row(5, CAR, 7);
-        new.add_barrier(1, CAR, Position { node: OLD, seq: 6 }, Millis(0));
+        new.add_barrier(1, (CAR, 1), Position { node: OLD, seq: 6 }, Millis(0));
         for (seq, author, key) in [(2, CAR, 7), (3, Author(8), 8), (4, Author(9), 7)] {
             new.add_row(seq, author, key);
         }
@@ -232,10 +254,10 @@ mod tests {
     }
 
     fn talk(old: &mut Order, new: &mut Order, next: u64, now: u64) -> usize {
-        new.step(5, Millis(now));
+        new.step(5, true, Millis(now));
         let asks = new.frames.len();
         new.frames.drain(..).for_each(|(_, it)| old.handle_frame(NEW, it, Millis(now)));
-        old.step(next, Millis(now));
+        old.step(next, true, Millis(now));
         old.frames.drain(..).for_each(|(_, it)| new.handle_frame(OLD, it, Millis(now)));
         asks
     }
@@ -252,21 +274,21 @@ mod tests {
     }
 
     #[test]
-    fn rows_wait_for_a_node_that_has_not_answered_the_move_until_it_does_or_is_given_up() {
-        for is_answered in [true, false] {
+    fn an_open_barrier_waits_for_the_rows_before_the_move_and_not_for_those_after_a_return() {
+        for has_returned in [true, false] {
             let (mut old, mut new) = (Order::new(0), Order::new(0));
             old.add_row(5, CAR, 7);
-            new.add_barrier(1, CAR, Position::open(OLD), Millis(0));
+            new.add_barrier(1, (CAR, 100), Position::open(OLD), Millis(0));
             new.add_row(2, CAR, 7);
-            assert_eq!(talk(&mut old, &mut new, 7, 3_000), 0);
-            if is_answered {
-                new.add_barrier(3, CAR, Position { node: OLD, seq: 6 }, Millis(3_000));
+            if has_returned {
+                old.add_barrier(6, (CAR, 200), Position { node: NEW, seq: 2 }, Millis(0));
+                old.add_row(7, CAR, 7);
             }
-            talk(&mut old, &mut new, 7, 9_000);
+            talk(&mut old, &mut new, 8, 0);
             assert!(new.released.is_empty());
             old.settle(5);
-            talk(&mut old, &mut new, 7, 10_000);
-            assert_eq!((new.given_up, new.released.len()), (u64::from(!is_answered), 1));
+            talk(&mut old, &mut new, 8, 1);
+            assert_eq!((new.given_up, new.released), (0, [(2, 7)].into()));
         }
     }
 
@@ -284,9 +306,9 @@ mod tests {
         assert_eq!((new.given_up, new.released.len()), (1, 2));
 
         let (_, mut new) = nodes();
-        [0, 9_999].into_iter().for_each(|now| new.step(5, Millis(now)));
+        [0, 9_999].into_iter().for_each(|now| new.step(5, true, Millis(now)));
         assert_eq!(new.poll_timeout(), Some(Millis(10_000)));
-        new.step(5, Millis(10_000));
+        new.step(5, true, Millis(10_000));
         assert_eq!((new.given_up, new.released.len()), (1, 2));
     }
 }

@@ -122,7 +122,7 @@ impl Webhook {
                     if let Some(after) = row.marks.after {
                         if has_room || order.len() < 2 * OPEN_MAX.0 {
                             stream.note_taken(row.seq);
-                            order.add_barrier(row.seq, author, after, now());
+                            order.add_barrier(row.seq, (author, row.marks.order), after, now());
                         }
                         continue;
                     }
@@ -141,7 +141,7 @@ impl Webhook {
                     open.insert(row.seq, (row, false));
                 }
             }
-            order.step(stream.next(), now());
+            order.step(stream.next(), reading == Reading::InOrder && !may_have_rows, now());
             self.send_frames(&mut order, &stream);
             order.released.drain(..).for_each(|(seq, key)| lanes.push(seq, key));
             while let Some(seq) = lanes.poll(now()) {

@@ -30,9 +30,15 @@ const CARS: usize = 8;
 
 /// Two nodes with these actions. The first lingers longer, so the second's rows would overtake its.
 fn nodes(site: &Site, actions: &str, toml: &str) -> [Node; 2] {
+    nodes_with("session.copies=1", site, actions, toml)
+}
+
+fn nodes_with(setting: &str, site: &Site, actions: &str, toml: &str) -> [Node; 2] {
     let toml = rule("r", SELECT, actions) + toml;
     let node = |name, join: &[&Node], linger| {
-        configured(site, site.mesh_node(name, "regional", join), &toml).with([linger]).started()
+        configured(site, site.mesh_node(name, "regional", join), &toml)
+            .with([linger, setting])
+            .started()
     };
     let a = node("a", &[], "uplink.linger=300ms");
     let b = node("b", &[&a], "uplink.linger=10ms");
@@ -198,11 +204,15 @@ fn an_upsert_keeps_the_newer_row_when_the_older_comes_from_a_node_that_was_away(
 
 #[test]
 fn rows_wait_for_an_old_node_that_stalls_during_the_move() {
+    ["session.copies=1", "session.copies=2"].into_iter().for_each(move_from_a_stalled_node);
+}
+
+fn move_from_a_stalled_node(setting: &str) {
     let (site, webhook) = (Site::new(), Server::webhook());
     let server = Server::postgres("CREATE TABLE t (car text, n int, text text, arrival bigserial)");
     let toml = format!("[[webhooks]]\nname = 'out'\nurl = 'http://{}/'\n", webhook.addr);
     let actions = "{ type = 'sink', name = 'out' }, { type = 'webhook', name = 'out' }";
-    let [a, b] = nodes(&site, actions, &toml);
+    let [a, b] = nodes_with(setting, &site, actions, &toml);
     let sink = postgres_sink(&server, "order_wait = '2m'");
     let _cloud =
         configured(&site, site.cloud("cloud", &[&a, &b]), &sink).env("SECRET", PASSWORD).started();

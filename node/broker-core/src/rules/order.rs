@@ -71,7 +71,9 @@ pub(crate) struct Move {
 impl Move {
     /// The client is served although that node has not answered.
     pub(crate) fn leave_open(self, shared: &NodeShared, batch: &mut Batch, now: Now) {
-        add_barriers(self.author, |_| Some(Position::open(self.from)), shared, batch, now);
+        if !shared.places.is_forgotten(self.from) {
+            add_barriers(self.author, |_| Some(Position::open(self.from)), shared, batch, now);
+        }
     }
 }
 

@@ -14,6 +14,7 @@
 mod gaps;
 mod inbox;
 mod order;
+mod peer_time;
 mod task;
 mod writer;
 
@@ -40,6 +41,7 @@ use verge_sinks::sink::Sink;
 
 use self::gaps::{Counts, Gaps};
 use self::inbox::Inbox;
+use self::peer_time::PeerTime;
 use self::task::Inputs;
 use self::writer::Writer;
 use crate::leases::{self, Held};
@@ -88,6 +90,7 @@ pub(crate) struct Sinks {
     inboxes: BTreeMap<String, Inbox>,
     answers: mpsc::Receiver<Addressed>,
     pub(crate) views: SinkViews,
+    pub(crate) peer_time: PeerTime,
     _tasks: JoinSet<()>,
 }
 
@@ -101,6 +104,7 @@ impl Sinks {
     ) -> Result<Self, String> {
         let (mut inboxes, mut views, mut tasks) = (BTreeMap::new(), Vec::new(), JoinSet::new());
         let (answer, answers) = mpsc::channel(ANSWERS_MAX);
+        let peer_time = PeerTime::default();
         for (index, section) in config.sinks.iter().enumerate() {
             let added = config.added.sink(index);
             let (name, kind) = (section.name.clone(), section.kind.as_str());
@@ -114,10 +118,11 @@ impl Sinks {
             views.push(Watched { view: reader, stall: stall.clone(), gaps: gaps.clone() });
             let parts =
                 (section.clone(), lake.clone(), Arc::clone(spans), answer.clone(), view.clone());
+            let time = peer_time.clone();
             let start = move || {
                 let ((section, lake, spans, answer, view), inputs, stall) =
                     (parts.clone(), Arc::clone(&inputs), stall.clone());
-                let (added, gaps) = (added.clone(), gaps.clone());
+                let (added, gaps, time) = (added.clone(), gaps.clone(), time.clone());
                 async move {
                     let keys = (&section, &added);
                     let writer = Writer::new(
@@ -126,7 +131,7 @@ impl Sinks {
                         (lake, spans),
                         (view.clone(), stall, gaps.clone()),
                     );
-                    task::Task::new(keys, writer, answer, (view, gaps), clock)
+                    task::Task::new(keys, writer, answer, (view, gaps), (clock, time))
                         .run(&mut *inputs.lock().await)
                         .await;
                     Ok(())
@@ -138,7 +143,7 @@ impl Sinks {
             tasks.spawn(supervise(start, report));
             inboxes.insert(format!("{SINK_PREFIX}{}", section.name), inbox);
         }
-        Ok(Self { inboxes, answers, views: SinkViews(Arc::new(views)), _tasks: tasks })
+        Ok(Self { inboxes, answers, views: SinkViews(Arc::new(views)), peer_time, _tasks: tasks })
     }
 
     /// Passes on a frame that is about a sink's stream. Returns false for any other frame.

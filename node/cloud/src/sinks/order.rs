@@ -59,8 +59,6 @@ struct Merge<'a> {
     /// The last row of each node that is stored or merged.
     reached: BTreeMap<NodeKey, u64>,
     ready: BinaryHeap<Reverse<(u64, usize)>>,
-    /// The order of each stream's last merged row.
-    latest: Vec<u64>,
     waiting: Vec<Barrier>,
     merged: Merged,
 }
@@ -141,8 +139,7 @@ impl<'a> Merge<'a> {
     fn new(group: &'a [StreamRows], reached: BTreeMap<NodeKey, u64>) -> Self {
         let merged = Merged { ends: vec![0; group.len()], ..Merged::default() };
         let (heads, ready, waiting) = (vec![0; group.len()], BinaryHeap::new(), Vec::new());
-        let mut this =
-            Self { group, heads, reached, ready, latest: vec![0; group.len()], waiting, merged };
+        let mut this = Self { group, heads, reached, ready, waiting, merged };
         (0..group.len()).for_each(|log| this.go_to(log, 0));
         this
     }
@@ -171,26 +168,35 @@ impl<'a> Merge<'a> {
         *reached = self.merged.ends[log].max(*reached);
     }
 
-    /// Takes the rows up to each stream's next barrier, the oldest first.
+    /// Takes the rows up to each stream's next barrier, the oldest first, until one is later than an open one.
     fn take_ready(&mut self) {
-        while let Some(Reverse((order, log))) = self.ready.pop() {
+        while !self.waiting.iter().any(|it| self.is_next_later(it))
+            && let Some(Reverse((order, log))) = self.ready.pop()
+        {
             let row = self.heads[log];
             self.merged.rows.push(Place { log, row, order });
-            self.latest[log] = order;
             self.go_to(log, row + 1);
         }
     }
 
-    /// An open barrier is also met once its node's stream has come to the time after the move.
-    fn is_met(&self, Barrier { order, after, was_open, .. }: &Barrier) -> bool {
-        let is_of_node = |log: usize| self.group[log].stream.origin == after.node;
-        let has_later_row = |(log, latest): (usize, &u64)| {
-            is_of_node(log) && *latest > order.saturating_add(SKEW_MAX)
+    /// Whether the next row was made after the move, at the node that an open barrier waits for.
+    fn is_next_later(&self, barrier: &Barrier) -> bool {
+        let is_later = |&Reverse((order, log)): &Reverse<(u64, usize)>| {
+            order > barrier.order.saturating_add(SKEW_MAX) && self.is_awaited(log, barrier)
         };
-        self.reached.get(&after.node).copied().unwrap_or(0) >= after.seq
-            || *was_open
-                && (self.latest.iter().enumerate().any(has_later_row)
-                    || self.waiting.iter().any(|it| is_of_node(it.log) && it.order > *order))
+        barrier.was_open && self.ready.peek().is_some_and(is_later)
+    }
+
+    fn is_awaited(&self, log: usize, barrier: &Barrier) -> bool {
+        self.group[log].stream.origin == barrier.after.node
+    }
+
+    /// An open barrier is also met once its node's stream has come to the time after the move.
+    fn is_met(&self, barrier: &Barrier) -> bool {
+        let is_later = |it: &Barrier| it.order > barrier.order && self.is_awaited(it.log, barrier);
+        self.reached.get(&barrier.after.node).copied().unwrap_or(0) >= barrier.after.seq
+            || self.is_next_later(barrier)
+            || barrier.was_open && self.waiting.iter().any(is_later)
     }
 
     /// Returns whether it has passed any.
@@ -290,7 +296,7 @@ mod tests {
         let with = |new, old| merge(&mut order(), &[stream(1, new), stream(2, old)], &[], 0);
         assert_eq!(with("2:? 5", "9"), (vec![9], 0));
         assert_eq!(with("2:? 5 2:1", "9"), (vec![9, 5], 0));
-        assert_eq!(with("2:? 5", "9 2000000"), (vec![9, 2_000_000, 5], 0));
+        assert_eq!(with("2:? 5", "9 2000000"), (vec![9, 5, 2_000_000], 0));
 
         let (mut order, group) = (order(), [stream(1, "2:? 5 2:? 6")]);
         let stored = [(2, 7)];

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until};
+use verge_broker_types::row_marks::micros;
 use verge_config::dataflow::SinkSection;
 use verge_config::internal::AddedSink;
 use verge_lake::commit::unpack;
@@ -17,10 +18,14 @@ use verge_runtime::clock::Clock;
 
 use super::inbox::Frames;
 use super::order::Order;
+use super::peer_time::PeerTime;
 use super::writer::{Offered, Unstored, Writer};
 use super::{Addressed, Gaps, SinkView};
 use crate::leases::Gate;
 use crate::replay::Request;
+
+/// An order that is so many microseconds in the future is from a wrong clock.
+const ORDER_LEAD_MAX: u64 = 120_000_000;
 
 /// How often a sink that has failed is tried, while it has nothing to commit.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
@@ -46,6 +51,7 @@ pub(super) struct Task {
     answers: mpsc::Sender<Addressed>,
     view: watch::Sender<SinkView>,
     clock: Clock,
+    peer_time: PeerTime,
     order: Order,
     gaps: Gaps,
     verify_at: Millis,
@@ -63,7 +69,7 @@ impl Task {
         writer: Writer,
         answers: mpsc::Sender<Addressed>,
         (view, gaps): (watch::Sender<SinkView>, Gaps),
-        clock: Clock,
+        (clock, peer_time): (Clock, PeerTime),
     ) -> Self {
         let config = ReceiverConfig {
             commit_interval: section.linger.0.0,
@@ -79,6 +85,7 @@ impl Task {
             answers,
             view,
             clock,
+            peer_time,
             order: Order::new(added.order_wait.0.0),
             gaps,
             verify_at: Millis(0),
@@ -255,7 +262,11 @@ impl Task {
             let last = stored.entry(it.stream.origin).or_default();
             *last = it.watermark.unwrap_or(0).max(*last);
         }
-        let merged = self.order.merge(&group, stored, self.clock.now().mono);
+        let mut merged = self.order.merge(&group, stored, self.clock.now().mono);
+        // An upsert would not replace such a row until its time has come.
+        let now = micros(self.peer_time.latest(self.clock.now()));
+        let are_ahead = merged.rows.iter_mut().filter(|it| it.order > now + ORDER_LEAD_MAX);
+        are_ahead.for_each(|it| it.order = now);
         let marks =
             Vec::from_iter(group.iter().map(|it| it.stream).zip(merged.ends.iter().copied()));
         let is_whole = group.iter().zip(&merged.ends).all(|(it, end)| it.last == *end);

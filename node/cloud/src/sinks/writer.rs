@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use verge_broker_types::row_marks::{RowMarks, micros};
+use verge_broker_types::row_marks::RowMarks;
 use verge_broker_types::rules::RowSource;
 use verge_broker_types::spans::{Span, Spans, Step};
 use verge_config::dataflow::SinkSection;
@@ -32,9 +32,6 @@ use super::{Gaps, SinkView};
 
 /// Most memory that the rows of one write can take when they are decoded.
 const DECODED_BYTES_MAX: usize = 512 << 20;
-
-/// An order that is so many microseconds ahead of this process's clock is from a wrong one.
-const ORDER_LEAD_MAX: u64 = 3_600_000_000;
 
 /// Why a commit is not stored, or not all of it.
 pub(super) enum Unstored {
@@ -143,11 +140,8 @@ impl Writer {
             ids.push(log_id(&stream.origin, stream.stream));
             logs.push(log);
         }
-        let now = micros(wall());
         let new = merged.rows.iter().filter_map(|&Place { log, row, order }| {
             let (seq, record) = &group[log].rows[row];
-            // Such a row would never be replaced.
-            let order = if order > now + ORDER_LEAD_MAX { now } else { order };
             (*seq > before[log])
                 .then(|| self.row((log, &group[log], &ids[log]), (*seq, order), record))
         });

@@ -22,12 +22,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use verge_broker_types::row_marks::Author;
 use verge_mesh_proto::SubscriptionEntry;
 use verge_mesh_proto::handover::{Body, HandoverFrame, TakenLog};
 use verge_model::{Claim, ClientKey, Millis, NodeKey, Now};
 
 use super::machine::{MoveEvent, SegmentEvent};
 use super::segment::Segment;
+use crate::rules::order::Move;
 use crate::shard::Shard;
 use crate::shard::api::{SessionNo, Side};
 
@@ -218,6 +220,8 @@ impl Shard {
         }
         if decides {
             moves.state.apply(MoveEvent::Redirect(gathered));
+            let left = Move { author: Author::of(&client.author()), from: silent.node };
+            left.leave_open(&self.shared, &mut self.turn.batch, now);
             if let Some(segment) = moves.segments.get_mut(&silent) {
                 segment.state.apply(SegmentEvent::Skip);
             }

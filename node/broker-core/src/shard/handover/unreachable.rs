@@ -116,9 +116,7 @@ impl Shard {
             .filter(|log| moves.segments.get(log).is_some_and(|it| it.state.awaits_header()));
         if let Some(log) = silent {
             moves.segments.entry(log).and_modify(|segment| segment.state.apply(SegmentEvent::Skip));
-            if moves.segments.get(&log).is_some_and(|it| it.import.is_asking())
-                && !self.shared.places.is_forgotten(log.node)
-            {
+            if moves.segments.get(&log).is_some_and(|it| it.import.is_asking()) {
                 let left = Move { author: Author::of(&session.client.author()), from: log.node };
                 left.leave_open(&self.shared, &mut self.turn.batch, now);
             }
