@@ -55,7 +55,8 @@ class ThingsFromNew(Things, FromNew):
     def test_a_stopped_job_is_resumed_beside_the_release_only_by_force(self):
         self.assert_becomes(self.nodes, lambda it: shadow(it, "car"), 404)
         car, regional = self.connect(self.here.unit, "car"), self.here.regional
-        regional.ctl(*"jobs add wipers --things car,van --document {} --stop-percent 50".split())
+        options = "--things", "car,van", "--document", "{}", "--stop-percent", "50"
+        regional.ctl("jobs", "add", "wipers", *options)
         self.assert_status("QUEUED")
         ask(car, "jobs/wipers/update", status="FAILED")
         self.assert_becomes(self.nodes, status, "STOPPED")
