@@ -37,6 +37,7 @@ const OCTETS: &str = "application/octet-stream";
 /// A status and its text.
 type Failure = (StatusCode, &'static str);
 
+const UNKNOWN: Failure = (StatusCode::NOT_FOUND, "no such file\n");
 const UNSURE: Failure = (
     StatusCode::SERVICE_UNAVAILABLE,
     "this node reaches no issuer or has not caught up, and does not know the file\n",
@@ -76,8 +77,9 @@ impl Connection {
 
     pub(super) async fn answer(&self, request: Parts) -> io::Result<Response<Body>> {
         let response = self.respond(&request).await;
-        if matches!(response, Err(UNSURE)) && is_resuming_swupdate(&request) {
-            // It tries again only after a connection has failed.
+        if matches!(response, Err(UNSURE | UNKNOWN)) && is_resuming_swupdate(&request) {
+            // It tries again only after a connection has failed. It has had a part of the file, and
+            // this node may be behind a cut that it has not noticed yet.
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         let response = response.unwrap_or_else(|(status, text)| {
@@ -177,7 +179,7 @@ impl Connection {
     /// Clients give up after a 404, and a node that is cut off or behind cannot know whether the file exists.
     fn unknown(&self) -> Failure {
         match self.files.shared.catch_up().settings {
-            Freshness::Current => (StatusCode::NOT_FOUND, "no such file\n"),
+            Freshness::Current => UNKNOWN,
             Freshness::CutOff | Freshness::Behind => UNSURE,
         }
     }
