@@ -75,13 +75,14 @@ impl Connection {
         Self { files, guests, peer, certificate: None, login: Mutex::default() }
     }
 
-    pub(super) async fn answer(&self, request: Parts) -> io::Result<Response<Body>> {
-        let response = self.respond(&request).await;
-        if matches!(response, Err(UNSURE | UNKNOWN)) && is_resuming_swupdate(&request) {
-            // It tries again only after a connection has failed. It has had a part of the file, and
-            // this node may be behind a cut that it has not noticed yet.
-            return Err(io::ErrorKind::ConnectionAborted.into());
-        }
+    pub(super) async fn answer(&self, request: Parts) -> Response<Body> {
+        let response = match self.respond(&request).await {
+            // It has had a part of the file, and this node may be behind a cut that it has not noticed yet.
+            Err(failure @ (UNSURE | UNKNOWN)) if is_resuming_swupdate(&request) => {
+                interrupted(&request).ok_or(failure)
+            }
+            response => response,
+        };
         let response = response.unwrap_or_else(|(status, text)| {
             let (name, value) = match status {
                 StatusCode::UNAUTHORIZED => (header::WWW_AUTHENTICATE, "Basic realm=\"verge\""),
@@ -92,7 +93,7 @@ impl Connection {
             axum::response::IntoResponse::into_response((status, [(name, value)], text))
         });
         *self.files.responses.lock().entry(response.status().as_u16()).or_default() += 1;
-        Ok(response)
+        response
     }
 
     async fn respond(&self, request: &Parts) -> Result<Response<Body>, Failure> {
@@ -291,6 +292,24 @@ fn plan(
 fn is_resuming_swupdate(Parts { headers, .. }: &Parts) -> bool {
     headers.contains_key(header::RANGE)
         && headers.get(header::USER_AGENT).is_some_and(|it| it == "libcurl-agent/1.0")
+}
+
+/// The head of a range of a file of unknown size, after which the connection ends, as it does for a
+/// chunk that is out of reach.
+fn interrupted(Parts { headers, .. }: &Parts) -> Option<Response<Body>> {
+    let asked = headers.get(header::RANGE)?.to_str().ok()?.strip_prefix("bytes=")?;
+    let first: u64 = asked.split('-').next()?.parse().ok()?;
+    let end = async {
+        // The head is sent while the body waits.
+        tokio::time::sleep(SETTING_WAIT / 20).await;
+        Err::<Bytes, _>(io::Error::other(UNREACHABLE.1))
+    };
+    Response::builder()
+        .status(StatusCode::PARTIAL_CONTENT)
+        .header(header::CONTENT_RANGE, format!("bytes {first}-{first}/*"))
+        .header(header::CONTENT_LENGTH, 1)
+        .body(Body::from_stream(futures_util::stream::once(end)))
+        .ok()
 }
 
 /// `None` if they are malformed.

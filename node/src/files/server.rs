@@ -169,7 +169,7 @@ async fn run(stream: Watched, tls: Tls, mut connection: Connection) -> io::Resul
     connection.certificate = certificate;
     let connection = &connection;
     let answer = service_fn(|request: hyper::Request<hyper::body::Incoming>| async move {
-        connection.answer(request.into_parts().0).await
+        io::Result::Ok(connection.answer(request.into_parts().0).await)
     });
     let mut http = http1::Builder::new();
     // SWUpdate looks for header names in this case.

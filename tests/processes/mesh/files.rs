@@ -41,7 +41,7 @@ fn a_file_crosses_the_backhaul_once_resumes_at_the_next_unit_and_outlasts_its_or
 
     let unknown =
         ["--noproxy", "*", "-A", "libcurl-agent/1.0", "-C", "9", &url(&a, &"0".repeat(64))];
-    assert_eq!(run(installed("curl").args(unknown)).status.code(), Some(52), "no reply");
+    assert_eq!(run(installed("curl").args(unknown)).status.code(), Some(18), "a partial file");
 
     let (other, _) = add(&site, &head, "other.bin");
     assert!(a.ctl_refuses(["files", "add", &partial]).contains("use head"));
