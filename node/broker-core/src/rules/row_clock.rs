@@ -108,9 +108,10 @@ impl RowClock {
 
     /// The wall clock wherever that is near enough, since its rows need no marks.
     fn time(&self, now: Now) -> u64 {
-        let base = Some(self.base.load(Relaxed)).filter(|it| *it != UNSET);
-        let common = base.map(|it| UnixMillis(now.mono.0.saturating_add_signed(it)));
-        micros(common.filter(|it| it.0.abs_diff(now.wall.0) > AGREED).unwrap_or(now.wall))
+        let base = self.base.load(Relaxed);
+        let common = now.mono.0.saturating_add_signed(base);
+        let is_apart = base != UNSET && common.abs_diff(now.wall.0) > AGREED;
+        micros(if is_apart { UnixMillis(common) } else { now.wall })
     }
 
     fn offset(&self) -> i64 {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use verge_broker_types::row_marks::{Position, RowMarks};
 use verge_lake::ingest::StreamRows;
-use verge_mesh_proto::uplink::StreamKey;
+use verge_mesh_proto::uplink::{STREAMS_MAX, StreamKey};
 use verge_model::{Millis, NodeKey};
 
 /// A barrier waits so many times as long for rows that are here, and wait themselves.
@@ -92,6 +92,10 @@ impl Order {
     ) -> Merged {
         self.laggards.retain(|node, seq| stored.get(node) < Some(seq));
         self.silent.retain(|node, seq| stored.get(node) == seq.as_ref());
+        // Barriers can name any node. One that is forgotten is only waited for again.
+        if self.laggards.len() + self.silent.len() > STREAMS_MAX {
+            (self.laggards, self.silent) = <_>::default();
+        }
         let mut pass = Merge::new(group, stored);
         loop {
             pass.take_ready();

@@ -44,7 +44,7 @@ impl Things {
         };
         if !(is_current && self.is_writable) || self.awaits_job(&request.thing, id)? {
             self.unplaced.keep(request, &self.table);
-        } else if self.is_for((request, fit), id, known.as_ref()) {
+        } else if self.is_for(request, fit, id, known.as_ref()) {
             return self.carry_out(request, is_known, news);
         }
         Ok(json!({}))
@@ -66,7 +66,7 @@ impl Things {
 
     /// Whether a kept result is that of a job's present execution. After a retry, or for a new job with
     /// an old id, it is only if that execution had begun when it came.
-    fn is_for(&self, (request, fit): (&Request, Fit), id: &str, now: Option<&Execution>) -> bool {
+    fn is_for(&self, request: &Request, fit: Fit, id: &str, now: Option<&Execution>) -> bool {
         let Some(job) = self.jobs.current().find(|it| it.id() == id) else { return false };
         if fit != Fit::Any && now.is_none_or(|it| it.status != Status::InProgress) {
             return false;
