@@ -191,7 +191,7 @@ conformance: test-programs ## What the standard says, whole, over each transport
 	python3 tests/conformance/judges/judge.py $(abspath $(BIN)/verge) $(abspath $(TARGET)/judges)
 
 quick: ## The cores' tests, in seconds, without RocksDB.
-	$(CARGO) test -p verge-access -p verge-rules -p verge-v2x -p verge-functions -p verge-things -p verge-files -p verge-queues -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-types -p verge-warnings -p verge-broker-core
+	$(CARGO) test -p verge-access -p verge-rules -p verge-v2x -p verge-functions -p verge-things -p verge-files -p verge-queues -p verge-terminals -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-types -p verge-warnings -p verge-broker-core
 
 .PHONY: test-released
 # The commit of the previous release.
@@ -222,7 +222,7 @@ interop: test-programs ## Tests with real servers and tools: S3, MongoDB, Keyclo
 .PHONY: soak-once
 soak-once: build test-deps ## The large and the timed tests, one at a time, and a whole round of the simulation.
 	$(TEST) --lib --test processes -- --ignored --test-threads 1 \
-		--skip abuse:: --skip seaweedfs:: --skip mongodb:: --skip keycloak:: --skip apache_kafka:: --skip upkeep::bench --skip rules::bench --skip functions::bench
+		--skip abuse:: --skip seaweedfs:: --skip mongodb:: --skip keycloak:: --skip apache_kafka:: --skip upkeep::bench --skip rules::bench --skip functions::bench --skip terminals::bench
 	VERGE_SIM_ROUND=0 $(TEST) --test simulation -- --include-ignored
 
 soak: soak-once ## The same, then hundreds of kills, long storms, and simulation until interrupted.
@@ -261,7 +261,7 @@ mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual
 	VERGE_HEAL_SESSIONS=$${VERGE_HEAL_SESSIONS:-1000000} \
 		$(TEST) --test processes mesh::heal:: -- --include-ignored --nocapture --test-threads 1
 
-.PHONY: bench bench-abuse bench-lake bench-sinks bench-edge bench-micro bench-counts bench-acl bench-scale
+.PHONY: bench bench-abuse bench-lake bench-sinks bench-edge bench-micro bench-counts bench-acl bench-usage bench-scale
 bench: build ## The same work against Verge, a null broker, Mosquitto, NATS and rumqttd; writes target/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 1.2' for an hour, PEERS=… for others.
 	@deploy/unpack-servers.sh $(TARGET) mosquitto nats-server
 	$(BIN)/verge bench --peers $(PEERS) --page $(TARGET)/benchmarks.md --svg $(TARGET)/benchmarks.svg --json $(TARGET)/benchmarks.json $(BENCH_ARGS)
@@ -295,6 +295,10 @@ bench-lake: build ## A table aged by 30 simulated days of commits, beside a new 
 bench-sinks: build test-deps ## Measure SQL rules and their sinks against real servers, one at a time.
 	$(TEST) --test processes rules::bench -- --ignored --nocapture --test-threads 1
 
+.PHONY: bench-terminals
+bench-terminals: build test-deps ## CPU time for a terminal's report and memory for an idle one, beside an MQTT client.
+	$(TEST) --test processes terminals::bench -- --ignored --nocapture --test-threads 1
+
 bench-edge: build ## CPU time for routing a CAM, also among many warnings, for a signature, and for an empty function.
 	$(TEST) --test processes functions::bench -- --ignored --nocapture
 	$(TEST) --lib bench_a_known_signer -- --ignored --nocapture
@@ -307,7 +311,10 @@ bench-counts: test-deps ## Write how many instructions the hot path takes now; m
 	VERGE_COUNTS_UPDATE=1 $(CARGO) test $(QUICK) --workspace --test counts -- --nocapture
 
 bench-acl: test-deps ## Instructions a message with an ACL of 1,000 rules, and without one.
-	$(CARGO) test $(QUICK) --workspace --test counts -- --ignored --nocapture
+	$(CARGO) test $(QUICK) --workspace --test counts -- --ignored --nocapture cost_of_authorisation
+
+bench-usage: test-deps ## Instructions a message with and without the counting of usage (docs/reference/performance.md).
+	$(CARGO) test $(QUICK) --workspace --test counts -- --ignored --nocapture cost_of_usage
 
 bench-scale: build ## A million sessions and five million subscriptions in one node, without sockets; and the start of a node that a million parked sessions wait in.
 	$(CARGO) run --release -p verge-broker-core --example scale

@@ -190,6 +190,9 @@ impl Node {
         let admin_server = AdminServer::bind(config.admin.listen)?;
         let admin_server = admin_server.secured(&config).map_err(StartError::Access)?;
         let (mut listeners, live) = Listener::bind_all(&config)?;
+        for (listener, (section, added)) in listeners.iter().zip(config.client_listeners()) {
+            listener.set_terminals(section, &added.terminals, &config);
+        }
         let (admin_server, live) = public::secure(admin_server, live, &config)?;
         let urls: Vec<Arc<str>> = listeners.iter().map(|listener| listener.url().clone()).collect();
         let file_server = FileServer::bind(&config, live.as_ref())
@@ -234,6 +237,8 @@ impl Node {
         let hub = HubMailbox::default();
         let topology = leaves::Setup::prepare(&config, &shared, (&access, &hub), &*store)
             .map_err(|error| StartError::Access(error.to_string()))?;
+        shared.realms.set_usage_interval(config.added.usage.interval());
+        shared.subscribers().configure(extensions::subscribers(&config));
         shared.failed_logins.set_delay_max(config.auth.failure_delay_max.0.0);
         shared.places.set_node_range(config.v2x.node_range_m);
         stored_settings.iter().for_each(|it| shared.apply_queue_setting(it));

@@ -27,6 +27,7 @@ use verge_service::mesh::links::{IdentitySetupError, identity_anew};
 
 use crate::files::FileService;
 use crate::listener::advertise::Advertiser;
+use crate::listener::terminal::check_feature;
 use crate::listener::{Doorman, ListenError, Listener, Opening};
 use crate::mailbox::hub::HubMailbox;
 use crate::radio;
@@ -268,6 +269,7 @@ impl Listeners {
         let state = self.state.lock();
         let (files, all) = (&state.config.files, state.serving.iter().map(|one| &one.listener));
         let Some(chosen) = files.listener_in(&state.config) else { return Vec::new() };
+        let all = all.filter(|listener| listener.terminals().is_none());
         all.filter(|it| files.listener.is_none() || *it.asked() == chosen.url.0).cloned().collect()
     }
 
@@ -276,7 +278,10 @@ impl Listeners {
     pub fn find(&self, url: Option<&str>) -> Option<Arc<Listener>> {
         let state = self.state.lock();
         let mut all = state.serving.iter().map(|one| &one.listener);
-        all.find(|listener| url.is_none_or(|url| **listener.url() == *url)).cloned()
+        all.find(|listener| {
+            url.is_none_or(|url| **listener.url() == *url || listener.shown_url() == url)
+        })
+        .cloned()
     }
 
     /// The revocation check of client certificates, and `tls.client_crl`.
@@ -302,7 +307,11 @@ impl Listeners {
     /// Where clients connect, with real ports.
     #[must_use]
     pub fn urls(&self) -> Vec<String> {
-        self.state.lock().serving.iter().map(|one| one.listener.url().to_string()).collect()
+        self.state.lock().serving.iter().map(|one| one.listener.shown_url()).collect()
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Listener>> {
+        self.state.lock().serving.iter().map(|one| Arc::clone(&one.listener)).collect()
     }
 
     /// How many connections there are, and may be.
@@ -336,6 +345,7 @@ impl Listeners {
         self.files.iter().for_each(|it| it.stop());
         for one in &self.state.lock().serving {
             one.stop.send_replace(true);
+            one.listener.refuse_connections();
         }
     }
 
@@ -428,6 +438,7 @@ impl State {
         let mut next = self.config.clone();
         taken.iter().for_each(|key| next.take_over(&wanted, key));
         let tune = self.tuner.as_ref().map(|tuner| tuner(&next, &taken)).transpose()?;
+        check_feature(&wanted).map_err(|error| ReloadError::Access(error.to_string()))?;
         let has_tls = wanted.uses_tls();
         let material = has_tls.then(|| Material::load(&wanted.tls)).transpose();
         let mut material = material.map_err(ListenError::from)?;
@@ -460,16 +471,16 @@ impl State {
         let mut left: Vec<usize> = (0..self.serving.len()).collect();
         let (mut kept, mut opened) = (Vec::new(), Vec::new());
         let mut added = Vec::new();
-        for section in &wanted.listeners {
+        for (section, more) in wanted.client_listeners() {
             let known = left
                 .iter()
                 .position(|place| *self.serving[*place].listener.asked() == section.url.0);
             match known {
-                Some(place) => kept.push((left.remove(place), section)),
-                None => added.push(section),
+                Some(place) => kept.push((left.remove(place), section, more.terminals)),
+                None => added.push((section, more.terminals)),
             }
         }
-        for section in added {
+        for (section, terminals) in added {
             // Another path of the same port keeps the port's socket.
             let socket = left
                 .iter()
@@ -478,6 +489,7 @@ impl State {
             let mut listener =
                 Listener::open(section, &wanted, live.as_ref(), socket.map(Arc::as_ref))?;
             listener.open_keys(&self.config.node).map_err(ListenError::from)?;
+            listener.set_terminals(section, &terminals, &wanted);
             opened.push(listener);
         }
 
@@ -511,9 +523,11 @@ impl State {
         let has_own_line = ["listeners", "tls.", "mesh.", "auth.allow_anonymous"];
         let changed = taken.iter().filter(|key| !has_own_line.iter().any(|it| key.starts_with(it)));
         done.changed.extend(changed.map(|key| format!("{key}: changed")));
-        for (place, section) in kept {
+        for (place, section, terminals) in kept {
             let listener = &self.serving[place].listener;
-            if listener.set_terms(section, &wanted) {
+            if listener.set_terms(section, &wanted)
+                | listener.set_terminals(section, &terminals, &wanted)
+            {
                 done.changed.push(format!("listener {}: other limits", listener.url()));
             }
         }
@@ -522,10 +536,11 @@ impl State {
             // until the last is gone.
             let Serving { listener, stop } = self.serving.remove(place);
             stop.send_replace(true);
-            done.changed.push(format!("listener {}: closed, its clients stay", listener.url()));
+            done.changed
+                .push(format!("listener {}: closed, its clients stay", listener.shown_url()));
         }
         for listener in opened {
-            done.changed.push(format!("listener {}: opened", listener.url()));
+            done.changed.push(format!("listener {}: opened", listener.shown_url()));
             self.serve(listener, doors);
         }
         expiry::warn(&self.listener_expiries());

@@ -45,6 +45,21 @@ pub(crate) const WITH_ACL: &[Counted] = &[
     }),
 ];
 
+/// Cases of [`CASES`] at a node that counts usage. A name is `usage: ` and that of its case.
+pub(crate) const WITH_USAGE: &[Counted] = &[
+    counted("usage: publish qos 0 to 1", 1, || metered(1, QoS::AtMostOnce, 1)),
+    counted("usage: publish qos 1 to 1", 1, || metered(1, QoS::AtLeastOnce, 1)),
+    counted("usage: publish qos 2 to 1", 1, || metered(1, QoS::ExactlyOnce, 1)),
+    counted("usage: publish qos 0 to 20", 1, || metered(20, QoS::AtMostOnce, 1)),
+    counted("usage: publish qos 1 to 20", 1, || metered(20, QoS::AtLeastOnce, 1)),
+    counted("usage: publish qos 0, 16 at once", BATCH as u64, || {
+        metered(1, QoS::AtMostOnce, BATCH)
+    }),
+    counted("usage: publish qos 1, 16 at once", BATCH as u64, || {
+        metered(1, QoS::AtLeastOnce, BATCH)
+    }),
+];
+
 const fn counted(name: &'static str, messages: u64, make: fn() -> Box<dyn FnMut()>) -> Counted {
     Counted { name, messages, make }
 }
@@ -57,6 +72,12 @@ fn steps(mut case: Case) -> Box<dyn FnMut()> {
 /// The same steps as without rules, at a node that has 1,000.
 fn with_rules(subscribers: usize, qos: QoS, batch: u16) -> Box<dyn FnMut()> {
     steps(Case::new(Rig::with_rules(), subscribers, qos, batch))
+}
+
+fn metered(subscribers: usize, qos: QoS, batch: u16) -> Box<dyn FnMut()> {
+    let rig = Rig::new(1);
+    rig.shared().realms.set_usage_interval(Some(std::time::Duration::from_secs(60)));
+    steps(Case::new(rig, subscribers, qos, batch))
 }
 
 fn subscribing() -> Box<dyn FnMut()> {

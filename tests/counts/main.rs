@@ -15,7 +15,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use self::cases::{CASES, Counted, STEPS, WITH_ACL};
+use self::cases::{CASES, Counted, STEPS, WITH_ACL, WITH_USAGE};
 use self::expected::{Expected, Verdict};
 
 /// The case to count, in the program that runs under valgrind.
@@ -31,7 +31,7 @@ const OPT_LEVEL: &str = "3";
 #[test]
 fn hot_path() {
     let counting = std::env::var(COUNTING).ok();
-    for case in CASES.iter().chain(WITH_ACL) {
+    for case in CASES.iter().chain(WITH_ACL).chain(WITH_USAGE) {
         if counting.as_ref().is_some_and(|name| name != case.name) {
             continue;
         }
@@ -80,13 +80,25 @@ fn the_hot_path_takes_no_more_instructions_than_expected() {
 #[test]
 #[ignore = "benchmark: make bench-acl"]
 fn cost_of_authorisation() {
-    let dir = tempfile::tempdir().unwrap();
-    println!("{:<28} {:>10} {:>10} {:>8}", "instructions a message", "no ACL", "ACL", "ratio");
-    for case in WITH_ACL {
-        let plain = CASES.iter().find(|it| case.name.ends_with(it.name)).unwrap();
+    compare("ACL", WITH_ACL);
+}
+
+#[test]
+#[ignore = "benchmark: make bench-usage"]
+fn cost_of_usage() {
+    compare("usage", WITH_USAGE);
+}
+
+/// Prints the instructions of cases beside those of their plain ones.
+fn compare(title: &str, cases: &[Counted]) {
+    let dir = tempfile::tempdir().expect("a folder can be made");
+    println!("{:<28} {:>10} {title:>10} {:>8}", "instructions a message", "plain", "ratio");
+    for case in cases {
+        let plain =
+            CASES.iter().find(|it| case.name.ends_with(it.name)).expect("it has a plain case");
         let [without, with] = [plain, case].map(|case| count_one(dir.path(), case));
         println!(
-            "{:<28} {without:>10} {with:>10} {:>8.2}",
+            "{:<28} {without:>10} {with:>10} {:>8.3}",
             plain.name,
             with as f64 / without as f64
         );

@@ -70,6 +70,7 @@ mod site;
 mod skip;
 mod slow;
 mod takeover;
+mod terminals;
 mod time;
 mod tls_names;
 mod traffic;

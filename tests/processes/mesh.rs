@@ -25,6 +25,7 @@ mod leaves;
 mod neighbours;
 mod one_broker;
 mod reach;
+mod receiving_less;
 mod region;
 mod relay;
 mod restored;
@@ -34,6 +35,7 @@ mod things;
 mod things_edges;
 mod topology;
 mod traffic;
+mod usage;
 mod versions;
 mod work_queues;
 

@@ -96,6 +96,15 @@ impl Node {
         value.clone_into(&mut self.args[place + 1]);
     }
 
+    /// With more listeners beside its own, each given as the keys of a TOML table.
+    pub(crate) fn with_listeners(mut self, listeners: &[String]) -> Self {
+        let place = self.args.iter().position(|arg| arg == "--listen").expect("it has a listener");
+        let all =
+            format!("listeners=[{{url='tcp://{}'}}, {{{}}}]", self.mqtt, listeners.join("}, {"));
+        self.args.splice(place..place + 2, ["--set".into(), all]);
+        self
+    }
+
     /// Settings, each `section.key=VALUE`.
     pub(crate) fn with<const N: usize>(mut self, settings: [&str; N]) -> Self {
         for setting in settings {

@@ -1,5 +1,7 @@
 //! One node and Mosquitto's clients.
 
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::TcpStream;
 use std::process::Command;
 
 use serde_json::Value;
@@ -45,6 +47,18 @@ fn a_client_that_does_not_answer_does_not_keep_a_node_from_ending() {
     assert_eq!(node.terminate().code(), Some(0));
     assert!(node.log().contains("everything is written"), "{}", node.log());
     drop(silent);
+}
+
+#[test]
+fn a_node_that_stops_refuses_connections_before_it_closes_any() {
+    let site = Site::new();
+    let node = site.node("one").started();
+    let mut silent = TcpStream::connect(node.mqtt).unwrap();
+    silent.write_all(b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01a").unwrap();
+    silent.read_exact(&mut [0; 4]).unwrap();
+    node.signal("TERM");
+    assert_eq!(silent.read(&mut [0]).unwrap(), 0);
+    assert_eq!(TcpStream::connect(node.mqtt).unwrap_err().kind(), ErrorKind::ConnectionRefused);
 }
 
 #[test]

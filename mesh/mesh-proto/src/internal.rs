@@ -2,6 +2,7 @@
 
 pub mod trailer;
 
+pub use crate::crdt::sessions::entry::selectors::SelectorEntry;
 pub use crate::crdt::sessions::entry::tombstones::Unsubscribed;
 
 pub use crate::core::neighbours::NeighbourAsk;

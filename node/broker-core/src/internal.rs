@@ -11,6 +11,8 @@ pub use crate::places::advertised::{Advertised, ListenerKind, OwnListener, is_lo
 pub use crate::places::coverage::Unserved;
 pub use crate::places::destinations::Destination;
 pub use crate::places::surroundings::{Lookout, Purpose, Surrounding};
+pub use crate::subscribers::{SubscriberSettings, Subscribers, Withheld};
 pub use crate::things::driver::ThingTurn;
+pub use crate::usage::{Amount, Amounts};
 pub use crate::work_queues::QueueMail;
 pub use verge_warnings::v2x::Radio;

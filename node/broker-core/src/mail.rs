@@ -53,6 +53,8 @@ pub enum ToShard {
     Outputs(Box<crate::rules::Outputs>, Option<verge_model::ClientId>),
     /// The closure is told how many subscriptions the router still has for sessions that have moved on.
     CountMovedSubscriptions(Box<dyn FnOnce(usize) + Send>),
+    /// Add what connections have counted to their realms' accounts. The closure is told when that was.
+    AddUsage(Box<dyn FnOnce(verge_model::Millis) + Send>),
     /// Reloaded limits, for the shard and for its driver.
     Configure(Box<ShardConfig>, OutputLimits),
 }
@@ -81,6 +83,7 @@ impl ToShard {
             | Self::KeepAlives(..)
             | Self::KeepAlive(..)
             | Self::CountMovedSubscriptions(_)
+            | Self::AddUsage(_)
             | Self::Configure(..) => 1,
         }
     }

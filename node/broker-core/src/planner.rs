@@ -16,6 +16,7 @@ mod forward;
 mod groups;
 mod late;
 mod retained;
+mod select;
 mod unrouted;
 mod upward;
 mod v2x;
@@ -34,6 +35,7 @@ use verge_storage::record::OutboxRecord;
 
 pub(crate) use self::groups::{Moved, MovedMessage};
 use self::retained::SentEarly;
+use self::select::{Kind, Offer};
 pub(crate) use self::upward::FromLeaf;
 use crate::admission::Admitted;
 use crate::debts::{put_delivery, put_message};
@@ -43,6 +45,7 @@ use crate::retained::RetainedValue;
 use crate::router::narrow::Whence;
 use crate::router::{Audience, Match, Matches, Origin};
 use crate::rules::Interest;
+use crate::rules::input::Events;
 use crate::shard::api::{Delivery, SessionNo, ShardIndex};
 use crate::shared::NodeShared;
 use crate::topic_policy::{RuleOutcome, Scope};
@@ -85,6 +88,8 @@ pub struct Planner {
     /// Only a shard in a mesh has one.
     pub(crate) unrouted: Option<Box<UnroutedLog>>,
     pub(crate) held_qos0: HeldQos0,
+    /// A lock only because planning takes `&self`.
+    withheld: parking_lot::Mutex<Events>,
 }
 
 impl Planner {
@@ -102,6 +107,7 @@ impl Planner {
             recent: None,
             unrouted: None,
             held_qos0: HeldQos0::default(),
+            withheld: <_>::default(),
         }
     }
 
@@ -243,7 +249,13 @@ impl Planner {
         let offline = split.as_ref().map_or(&[][..], |split| &split.offline);
         let is_deferred = is_kept_back && self.defer(topic, message, extent, offline, batch);
         if !is_deferred && !offline.is_empty() {
-            self.deliver(offline.iter(), message, now, batch, &mut plan);
+            self.deliver(
+                offline.iter(),
+                &Offer::new(message, &topic.matches, Kind::Live),
+                now,
+                batch,
+                &mut plan,
+            );
         }
         if is_deferred {
             plan.stored |= message.qos != QoS::AtMostOnce;
@@ -309,7 +321,13 @@ impl Planner {
         }
         self.shared.router.matches(topic, Origin::Node, publisher, &mut self.matches);
         plan.recipients = self.matches.locals.len();
-        self.deliver(self.matches.locals.iter(), message, now, batch, &mut plan);
+        self.deliver(
+            self.matches.locals.iter(),
+            &Offer::new(message, &self.matches, Kind::Live),
+            now,
+            batch,
+            &mut plan,
+        );
         plan
     }
 
@@ -327,7 +345,13 @@ impl Planner {
             found.session == session && found.share.is_none() && found.qos != QoS::AtMostOnce
         })?;
         let mut plan = Plan { recipients: 1, ..Plan::default() };
-        self.deliver(std::iter::once(found), message, now, batch, &mut plan);
+        self.deliver(
+            std::iter::once(found),
+            &Offer::new(message, &self.matches, Kind::Kept),
+            now,
+            batch,
+            &mut plan,
+        );
         Some(plan)
     }
 
@@ -345,22 +369,28 @@ impl Planner {
             self.shared.spans.planned(message, self.shared.node, now.wall);
         }
         let locals = matches.locals.iter().filter(|found| Some(found.shard) != served);
-        self.deliver(locals, message, now, batch, &mut plan);
+        self.deliver(locals, &Offer::new(message, matches, Kind::Live), now, batch, &mut plan);
         plan
     }
 
     fn deliver<'a>(
         &self,
         locals: impl Iterator<Item = &'a Match>,
-        message: &Arc<Message>,
+        offer: &Offer<'_>,
         now: Now,
         batch: &mut Batch,
         plan: &mut Plan,
     ) {
-        let first = plan.deliveries.len();
+        let (first, message) = (plan.deliveries.len(), offer.message);
         let mut rows = 0;
         for found in locals {
-            let mut delivery = self.delivery(found, message);
+            let mut delivery = if offer.selecting.is_empty() {
+                self.delivery(found, message)
+            } else if let Some(chosen) = self.select(found, offer, now) {
+                self.delivery(&chosen, message)
+            } else {
+                continue;
+            };
             if found.durable && delivery.qos != QoS::AtMostOnce {
                 delivery.stored = Stored::Whole;
                 rows += 1;

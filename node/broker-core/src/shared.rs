@@ -11,6 +11,7 @@ use verge_access::failures::Failures;
 use verge_model::{Class, ClientKey, Hlc, Incarnation, MessageId, NodeKey, Now, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{QoS, TopicName};
+use verge_storage::internal::meta;
 use verge_storage::{Health, MemoryStore, Store};
 
 use crate::arrivals::Arrivals;
@@ -28,6 +29,7 @@ use crate::parked::ParkedCounts;
 use crate::peer_clocks::PeerClocks;
 use crate::places::Places;
 use crate::queue_settings::LiveQueueSettings;
+use crate::rare_rows::RareRows;
 use crate::realms::Realms;
 use crate::refusals::Refusals;
 use crate::retained::{Retained, RetainedLimits};
@@ -36,6 +38,7 @@ use crate::rules::Engine;
 use crate::shard::api::SessionNo;
 use crate::silences::Silences;
 use crate::spans::Spans;
+use crate::subscribers::Subscribers;
 use crate::topic_policy::TopicRules;
 use crate::wills::PublishedWills;
 
@@ -122,6 +125,9 @@ pub struct NodeShared {
     /// How much memory is in use, and may be.
     pub memory: Memory,
     pub(crate) liveness: Liveness,
+    pub(crate) command_rows: RareRows,
+    pub(crate) selection_rows: RareRows,
+    pub(crate) subscribers: Subscribers,
     /// Whether homes may be told of a page of stored sessions. The shard that does so takes it, and the hub gives it
     /// back while they keep up.
     pub(crate) may_tell_homes: AtomicBool,
@@ -196,6 +202,9 @@ impl NodeShared {
             storage: Arc::default(),
             memory: Memory::default(),
             liveness: Liveness::default(),
+            command_rows: RareRows::default(),
+            selection_rows: RareRows::default(),
+            subscribers: Subscribers::default(),
             may_tell_homes: AtomicBool::new(true),
             discards: Mutex::default(),
             peers: RwLock::new(Arc::from([])),
@@ -213,7 +222,9 @@ impl NodeShared {
         // Two disks of a node can have the same incarnation. Their ids begin at random among 2^48.
         let message_seq = AtomicU64::new(1 + (store.identity().log_id >> 16));
         self.own_clock.restore(&*store);
-        Self { store: StoreRef(store), message_seq, ..self }
+        let command_rows = RareRows::of(meta::SENT_COMMANDS, &*store);
+        let selection_rows = RareRows::of(meta::SELECTIONS, &*store);
+        Self { store: StoreRef(store), message_seq, command_rows, selection_rows, ..self }
     }
 
     /// The same, with sessions kept so well; to be said after [`NodeShared::with_store`].
@@ -232,8 +243,22 @@ impl NodeShared {
     /// The same, with these realms. Call it after [`NodeShared::with_retained`].
     #[must_use]
     pub fn with_realms(self, realms: Realms) -> Self {
-        self.retained.set_quotas(Arc::clone(realms.quotas()));
+        self.retained.set_quotas(realms.quotas());
         Self { realms, ..self }
+    }
+
+    /// What subscribers may ask for.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn subscribers(&self) -> &Subscribers {
+        &self.subscribers
+    }
+
+    /// Takes over reloaded quotas. Each shard applies them at the end of its next turn.
+    #[doc(hidden)]
+    pub fn set_realm_quotas(&self, quotas: &[crate::realms::RealmQuota]) {
+        self.realms.set_quotas(quotas.into());
+        self.retained.set_quotas(self.realms.quotas());
     }
 
     /// What is stored, to be read: rows that were committed.

@@ -17,10 +17,13 @@ use crate::topic_policy::{RuleOutcome, Scope};
 
 /// Places for topics: a few times as many as one thread of a roadside unit meets, 8 B each while
 /// empty. Topics that share a place take turns.
-const PLACES: usize = 4_096;
+const PLACES: u16 = 4_096;
 
 /// Matches kept for all topics together: 40 B each, about 2.5 MB. Beyond it all are forgotten.
 const MATCHES_KEPT_MAX: usize = 65_536;
+
+/// A subscription that selects takes as much as so many matches, and one session can have many for a topic.
+const SELECTING_WEIGHT: usize = 4;
 
 /// The longest topic that is kept, in bytes.
 pub(crate) const TOPIC_BYTES_MAX: usize = 512;
@@ -40,6 +43,10 @@ pub(crate) struct Topic {
     pub(crate) matches: Matches,
     /// The router's generation that `matches` is of.
     generation: Option<u64>,
+    /// Where it is kept, so that its name is hashed once for each message.
+    place: u16,
+    /// What `matches` counts towards [`MATCHES_KEPT_MAX`].
+    weight: usize,
 }
 
 impl Topic {
@@ -78,11 +85,12 @@ impl Topics {
         client: impl Fn() -> Option<Circle>,
         shared: &NodeShared,
     ) -> Box<Topic> {
-        let place = self.places.get_mut(place_of(name)).and_then(Option::take);
-        if let Some(topic) = &place {
-            self.kept -= topic.matches.locals.len();
+        let place = place_of(name);
+        let found = self.places.get_mut(usize::from(place)).and_then(Option::take);
+        if let Some(topic) = &found {
+            self.kept -= topic.weight;
         }
-        let known = place.filter(|topic| topic.name.as_str() == name);
+        let known = found.filter(|topic| topic.name.as_str() == name);
         let mut topic = known.unwrap_or_else(|| {
             let known = TopicName::parse_within(name, usize::MAX);
             Box::new(Topic {
@@ -92,6 +100,8 @@ impl Topics {
                 interest: Interest::None,
                 matches: Matches::default(),
                 generation: None,
+                place,
+                weight: 0,
             })
         });
         let generation = Some(shared.router.generation());
@@ -114,11 +124,14 @@ impl Topics {
                 }
                 _ if shared.things.is_on() && is_request(name) => Interest::Stores,
                 Interest::None if v2x.reads(name) || v2x.signed.verifies(name) => Interest::Reads,
+                Interest::None if !topic.matches.selecting.is_empty() => Interest::Reads,
                 // The routes do not tell yet whether another node wants it.
                 Interest::None if shared.leaves.holds_qos0() => Interest::Reads,
                 interest @ (Interest::None | Interest::Reads | Interest::Stores) => interest,
             };
             topic.generation = generation;
+            topic.weight =
+                topic.matches.locals.len() + SELECTING_WEIGHT * topic.matches.selecting.len();
         } else {
             topic.matches.take_turns(shared.router.pressure());
         }
@@ -128,9 +141,9 @@ impl Topics {
     /// A topic as it was kept, if it is of the router's generation: no group has taken a turn for it.
     pub(crate) fn take_known(&mut self, name: &str, shared: &NodeShared) -> Option<Box<Topic>> {
         let generation = Some(shared.router.generation());
-        let place = self.places.get_mut(place_of(name))?;
+        let place = self.places.get_mut(usize::from(place_of(name)))?;
         let topic = place.take_if(|it| it.generation == generation && it.name.as_str() == name)?;
-        self.kept -= topic.matches.locals.len();
+        self.kept -= topic.weight;
         Some(topic)
     }
 
@@ -139,15 +152,20 @@ impl Topics {
         if topic.name.as_str().len() > TOPIC_BYTES_MAX {
             return;
         }
-        if self.places.is_empty() || self.kept + topic.matches.locals.len() > MATCHES_KEPT_MAX {
-            *self =
-                Self { places: std::iter::repeat_with(|| None).take(PLACES).collect(), kept: 0 };
+        if self.places.is_empty() || self.kept + topic.weight > MATCHES_KEPT_MAX {
+            self.forget_all();
         }
-        if topic.matches.locals.len() <= MATCHES_KEPT_MAX {
-            self.kept += topic.matches.locals.len();
-            let place = place_of(topic.name.as_str());
+        if topic.weight <= MATCHES_KEPT_MAX {
+            self.kept += topic.weight;
+            let place = usize::from(topic.place);
             self.places[place] = Some(topic);
         }
+    }
+
+    #[cold]
+    fn forget_all(&mut self) {
+        let places = std::iter::repeat_with(|| None).take(PLACES.into()).collect();
+        *self = Self { places, kept: 0 };
     }
 }
 
@@ -157,11 +175,11 @@ impl fmt::Debug for Topics {
     }
 }
 
-fn place_of(name: &str) -> usize {
+fn place_of(name: &str) -> u16 {
     use std::hash::{BuildHasher, Hasher};
     let mut hasher = rustc_hash::FxBuildHasher.build_hasher();
     hasher.write(name.as_bytes());
-    hasher.finish() as usize % PLACES
+    hasher.finish() as u16 % PLACES
 }
 
 #[inline(never)]

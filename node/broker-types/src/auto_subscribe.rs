@@ -14,6 +14,8 @@ pub const AUTO_SUBSCRIPTIONS_MAX: usize = 20;
 pub struct AutoSubscription {
     filter: Template,
     is_queue: bool,
+    /// How many characters with a meaning in an expression its own text has; `None` without a `?`.
+    operators: Option<usize>,
     /// Its options.
     pub subscription: Subscription,
 }
@@ -27,6 +29,7 @@ impl AutoSubscription {
         Ok(Self {
             filter: Template::parse(filter, None)?,
             is_queue: filter.starts_with(QUEUE_PREFIX),
+            operators: filter.contains('?').then(|| operators(filter)),
             subscription,
         })
     }
@@ -38,4 +41,25 @@ impl AutoSubscription {
         let text = self.filter.fill(facts, |_| None)?;
         TopicFilter::parse(&[if self.is_queue { SHARE_PREFIX } else { "" }, &text].concat()).ok()
     }
+
+    /// Whether its text, and not a client's name, has a `?`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_expression(&self) -> bool {
+        self.operators.is_some()
+    }
+
+    /// The filter with its expression, which a client's name must not be able to change.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn text_for(&self, facts: &Facts<'_>, has_expressions: bool) -> Option<String> {
+        let Some(own) = self.operators.filter(|_| has_expressions) else {
+            return self.filter_for(facts).map(|filter| filter.as_str().to_owned());
+        };
+        self.filter.fill(facts, |_| None).filter(|text| operators(text) == own)
+    }
+}
+
+fn operators(text: &str) -> usize {
+    text.matches(['?', '&', '=', '<', '>']).count()
 }

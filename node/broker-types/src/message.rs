@@ -11,6 +11,15 @@ use verge_storage::record::MessageRecord;
 /// position. A node sets it on a DENM.
 pub const RELEVANCE: &str = "verge-relevance";
 
+/// The user property that names a Kafka source's command. A session is sent each command once.
+pub const COMMAND_ID: &str = "verge-command-id";
+
+/// Marks a command that another node has acknowledged before, with how many milliseconds ago that was.
+pub const COMMAND_REPEAT: &str = "verge-command-repeat";
+
+/// Most commands that a source repeats when it changes its node.
+pub const COMMAND_REPEATS_MAX: usize = 1_024;
+
 /// A record that does not say what its type promises: another version wrote it, or it is damaged.
 /// Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

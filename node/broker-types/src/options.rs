@@ -62,6 +62,10 @@ pub struct RealmQuota {
     pub queued_bytes_max: usize,
     /// Retained messages that its clients published.
     pub retained_max: usize,
+    /// Messages a second that all its clients publish.
+    pub publish_rate_max: u32,
+    /// Bytes a second of their topics and payloads.
+    pub publish_bytes_rate_max: u64,
 }
 
 impl RealmQuota {

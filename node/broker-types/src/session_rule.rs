@@ -62,6 +62,62 @@ impl SessionRules {
     }
 }
 
+/// How fast a session is sent to. 0 is unlimited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DeliveryRate {
+    /// Messages a second.
+    pub messages: u32,
+    /// Bytes of their topics, payloads and properties.
+    pub bytes: u64,
+}
+
+/// The rates that an entry of `[[sessions]]` sets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RateRule {
+    /// As in a [`SessionRule`].
+    pub clients: Option<String>,
+    /// The same.
+    pub users: Option<String>,
+    /// [`DeliveryRate::messages`], if it sets that.
+    pub messages: Option<u32>,
+    /// The same for [`DeliveryRate::bytes`].
+    pub bytes: Option<u64>,
+}
+
+/// The delivery rates of a node's sessions.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct DeliveryRates {
+    /// That of `[session]`.
+    pub otherwise: DeliveryRate,
+    /// In their order.
+    pub rules: Vec<RateRule>,
+}
+
+impl DeliveryRates {
+    /// Whether any session may have one.
+    #[must_use]
+    pub fn is_any(&self) -> bool {
+        self.otherwise != DeliveryRate::default() || !self.rules.is_empty()
+    }
+
+    /// That of a client.
+    #[must_use]
+    pub fn of(&self, client_id: &str, username: Option<&str>) -> DeliveryRate {
+        let fits = |rule: &&RateRule| {
+            rule.clients.as_deref().is_none_or(|of| matches(of, client_id))
+                && rule
+                    .users
+                    .as_deref()
+                    .is_none_or(|of| username.is_some_and(|name| matches(of, name)))
+        };
+        let fitting = || self.rules.iter().filter(fits);
+        DeliveryRate {
+            messages: fitting().find_map(|rule| rule.messages).unwrap_or(self.otherwise.messages),
+            bytes: fitting().find_map(|rule| rule.bytes).unwrap_or(self.otherwise.bytes),
+        }
+    }
+}
+
 /// Whether a name fits a pattern, in time of at most their lengths multiplied.
 fn matches(pattern: &str, name: &str) -> bool {
     let (pattern, name): (Vec<char>, Vec<char>) =
@@ -112,6 +168,23 @@ mod tests {
         ] {
             assert_eq!(matches(pattern, name), wanted, "{pattern} {name}");
         }
+    }
+
+    #[test]
+    fn each_delivery_rate_is_of_the_first_rule_that_sets_it() {
+        let rule = |clients: &str, messages, bytes| RateRule {
+            clients: Some(clients.into()),
+            users: None,
+            messages,
+            bytes,
+        };
+        let rules = vec![rule("desk", Some(0), None), rule("*e*", Some(5), Some(6))];
+        let rates = DeliveryRates { otherwise: DeliveryRate { messages: 1, bytes: 2 }, rules };
+        let of = |client| rates.of(client, None);
+        assert_eq!(
+            ["desk", "bike", "car"].map(of).map(|it| (it.messages, it.bytes)),
+            [(0, 6), (5, 6), (1, 2)]
+        );
     }
 
     #[test]

@@ -9,7 +9,9 @@ use crate::dataflow::added::{
 };
 use crate::fleet::AddedFleet;
 use crate::radios::{self, AddedTopic, RadioSection};
+use crate::subscribers::{self, AddedSessionRule};
 use crate::topology::{AddedAuth, AddedMesh, AddedRetained};
+use crate::usage::UsageSection;
 use crate::vehicles::{
     self, AddedAdmin, AddedListener, AddedSession, AddedShutdown, AddedWarnings,
 };
@@ -29,6 +31,8 @@ pub struct Added {
     pub(crate) webhooks: Vec<AddedWebhook>,
     /// The same for `[[bridges]]`.
     pub(crate) bridges: Vec<AddedBridge>,
+    /// The same for `[[sessions]]`.
+    pub(crate) sessions: Vec<AddedSessionRule>,
     /// `[uplink]`
     pub uplink: AddedUplink,
     /// `[lake]`
@@ -51,6 +55,8 @@ pub struct Added {
     pub fleet: AddedFleet,
     /// `[mesh]`
     pub mesh: AddedMesh,
+    /// `[usage]`
+    pub usage: UsageSection,
     #[cfg(test)]
     pub(crate) queue: Example,
 }
@@ -70,6 +76,7 @@ impl Added {
             sinks: Vec::new(),
             webhooks: Vec::new(),
             bridges: Vec::new(),
+            sessions: Vec::new(),
             uplink: <_>::default(),
             lake: <_>::default(),
             radios: Vec::new(),
@@ -81,6 +88,7 @@ impl Added {
             retained: <_>::default(),
             fleet: <_>::default(),
             mesh: <_>::default(),
+            usage: <_>::default(),
             #[cfg(test)]
             queue: Example { example_max: 3 },
         }
@@ -114,9 +122,11 @@ impl Added {
         radios::check(&self.radios, released)?;
         dataflow::check(self, released)?;
         self.session.check()?;
+        subscribers::check(&self.sessions, released)?;
         self.admin.check(released)?;
         self.retained.check()?;
         self.fleet.check()?;
+        self.usage.check()?;
         self.mesh.check(released)
     }
 }
@@ -129,6 +139,7 @@ pub(crate) fn of_entry(list: &str, entry: &Value) -> Option<Result<Value, serde_
         "sinks" => Some(AddedSink::deserialize(entry).and_then(serde_json::to_value)),
         "webhooks" => Some(AddedWebhook::deserialize(entry).and_then(serde_json::to_value)),
         "bridges" => Some(AddedBridge::deserialize(entry).and_then(serde_json::to_value)),
+        "sessions" => Some(AddedSessionRule::deserialize(entry).and_then(serde_json::to_value)),
         _ => None,
     }
 }

@@ -104,10 +104,8 @@ pub fn session_rules(config: &Config) -> Result<SessionRules, ConfigError> {
         let promise = section.promise.map(|promise| promise.0);
         let queue_policy = section.queue_policy.map(|policy| policy.0);
         let said = match (promise, queue_policy) {
-            (None, None) => {
-                let text = "sessions: a rule must set promise or queue_policy";
-                return Err(ConfigError::Conflict(text.to_owned()));
-            }
+            // `subscribers::check` has made sure of that.
+            (None, None) => "a delivery rate".to_owned(),
             (Some(promise), _) => format!("promise \"{promise}\""),
             (None, Some(policy)) => format!("queue_policy \"{policy}\""),
         };
@@ -161,7 +159,9 @@ pub fn auto_subscriptions(config: &Config) -> Result<Vec<AutoSubscription>, Conf
         let auto = AutoSubscription::new(filter, subscription).map_err(|e| at(e.to_string()))?;
         let facts =
             Facts { client_id: "c", username: Some("u"), peer: Some(([127, 0, 0, 1], 1).into()) };
-        let Some(parsed) = auto.filter_for(&facts) else {
+        let before_expression =
+            || TopicFilter::parse(auto.text_for(&facts, true)?.split_once('?')?.0).ok();
+        let Some(parsed) = auto.filter_for(&facts).or_else(before_expression) else {
             return Err(at("not a topic filter".to_owned()));
         };
         if section.no_local && parsed.share().is_some() {
@@ -393,8 +393,6 @@ mod tests {
         let said = with(json!([{"promise": "synced"}]));
         assert_eq!(said, "sessions: promise \"synced\": the rule must set clients or users");
         assert_eq!(with(json!([{"clients": "car-*", "queue_policy": "drop-oldest"}])), "");
-        let said = with(json!([{"clients": "car-*"}]));
-        assert_eq!(said, "sessions: a rule must set promise or queue_policy");
         let said = with(json!([{"queue_policy": "reject"}]));
         assert_eq!(said, "sessions: queue_policy \"reject\": the rule must set clients or users");
         let said = with(json!([{"users": "u", "queue_policy": "reject"}]));

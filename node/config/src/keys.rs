@@ -100,6 +100,12 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("listeners.acl_file", Text, "ACL file for its clients only, asked before authz.acl_file; it sees topics with the mountpoint"),
     ("listeners.client_certificate", Choice(&["none", "optional", "required"]), "overrides tls.client_certificate on a tls:// or wss:// listener"),
     ("listeners.payload_bytes_max", Size, "maximum payload of a PUBLISH or Will; 0 leaves only session.packet_bytes_max"),
+    ("listeners.protocol", Choice(&["mqtt", "gbt32960", "jt808", "teltonika"]), "what its clients speak; a URL such as jt808://HOST:PORT or jt808+tls://HOST:PORT sets it"),
+    ("listeners.trust_identity", Flag, "believe a terminal's VIN, IMEI or phone number without a certificate of that name"),
+    ("listeners.realm", Text, "realm of its terminals; if not set, their authenticator's or the protocol's name"),
+    ("listeners.idle_max", Duration, "how long a terminal may be silent; 10m if not set"),
+    ("listeners.answer_reports", Flag, "answer the reports of GB/T 32960 once they are stored"),
+    ("listeners.register_url", Text, "HTTP service that gives terminals of JT/T 808 their codes"),
     ("tls.cert", Text, "certificate chain of the tls://, wss:// and quic:// listeners"),
     ("tls.key", Text, "private key of tls.cert"),
     ("tls.key_passphrase_file", Text, "file whose first line is the passphrase of tls.key"),
@@ -130,6 +136,9 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("realms.sessions_max", Count, "maximum sessions, connected or not; 0 is unlimited"),
     ("realms.queued_bytes_max", Size, "maximum bytes in the queues of its sessions; 0 is unlimited"),
     ("realms.retained_max", Count, "maximum retained messages of its clients; 0 is unlimited"),
+    ("realms.publish_rate_max", Count, "maximum messages a second that all its clients publish; 0 is unlimited"),
+    ("realms.publish_bytes_rate_max", Size, "maximum bytes a second of their topics, payloads and properties; 0 is unlimited"),
+    ("usage.interval", Duration, "interval of $events/usage, and starts the counting; if not set, 60s once a rule selects it"),
     ("revocation.client_crl_urls", List(&Text), "URLs of revocation lists for client certificates"),
     ("revocation.mesh_crl_urls", List(&Text), "URLs of revocation lists for mesh certificates"),
     ("revocation.refresh", Duration, "interval between downloads of each list, and between OCSP requests for one certificate"),
@@ -183,6 +192,10 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("session.payload_format_checked", Flag, "validate payloads that are marked as UTF-8"),
     ("session.publish_rate_max", Count, "maximum messages per second from a client; 0 is unlimited"),
     ("session.publish_bytes_rate_max", Size, "maximum bytes per second from a client; 0 is unlimited"),
+    ("session.deliver_rate_max", Count, "maximum messages per second to a session; beyond it QoS 0 is dropped and the rest waits; 0 is unlimited"),
+    ("session.deliver_bytes_rate_max", Size, "the same for the bytes of their topics, payloads and properties"),
+    ("session.subscription_filters", Flag, "read ?KEY=VALUE after a topic filter as a test of user properties"),
+    ("session.unsupported_filters", Choice(&["warn", "refuse"]), "what to do with EMQX's $stream/, $s/, $q/ and $file-response/"),
     ("queue.messages_max", Count, "maximum messages queued for a session that is absent or stuck"),
     ("queue.bytes_max", Size, "maximum bytes queued for such a session"),
     #[cfg(test)]
@@ -220,6 +233,8 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("sessions.users", Text, "user name pattern; * matches any text"),
     ("sessions.promise", PROMISE, "durability level of these clients' publishes"),
     ("sessions.queue_policy", POLICY, "overrides queue.policy for these clients"),
+    ("sessions.deliver_rate_max", Count, "overrides session.deliver_rate_max for these clients"),
+    ("sessions.deliver_bytes_rate_max", Size, "overrides session.deliver_bytes_rate_max for these clients"),
     ("share_groups", Tables, "per-group strategies for shared subscriptions; the first match applies"),
     ("share_groups.group", Text, "ShareName"),
     ("share_groups.filter", Text, "topic filter of the group; any filter if not set"),
@@ -351,6 +366,8 @@ const RELOADED: &[&str] = &[
     "auth.flapping_window",
     "auth.flapping_ban",
     "authz",
+    "realms",
+    "usage.interval",
     "rules",
     "topics",
     "log.level",
@@ -376,6 +393,10 @@ const RELOADED: &[&str] = &[
     "session.subscriptions_max",
     "session.publish_rate_max",
     "session.publish_bytes_rate_max",
+    "session.deliver_rate_max",
+    "session.deliver_bytes_rate_max",
+    "session.subscription_filters",
+    "session.unsupported_filters",
     "fleet.grants",
     "fleet.rejoin_timeout",
     "fleet.restarts_max",
@@ -478,11 +499,15 @@ mod tests {
     #[test]
     fn every_kind_matches_the_type_of_its_key() {
         for (key, value) in declared() {
+            // These have no default, because leaving them out differs from 0.
+            let optional =
+                ["sinks.schema_id", "sessions.deliver_rate_max", "sessions.deliver_bytes_rate_max"];
+            let is_number = value.is_u64() || optional.contains(&&*key);
             let fits = match kind(&key).unwrap() {
                 Kind::Actions | Kind::Sends => value.is_array(),
                 Flag => value.is_boolean(),
-                Count => (value.is_u64() || key == "sinks.schema_id") && !key.contains("bytes"),
-                Size => value.is_u64() && key.contains("bytes"),
+                Count => is_number && !key.contains("bytes"),
+                Size => is_number && key.contains("bytes"),
                 Choice(choices) => value.as_str().is_none_or(|word| choices.contains(&word)),
                 List(_) => value.is_array() || value.is_null(),
                 Tables => value.is_array(),

@@ -32,11 +32,14 @@ mod reference;
 mod released;
 pub mod sections;
 pub mod security;
+mod subscribers;
 mod tables;
+mod terminals;
 pub mod text;
 pub mod things;
 mod topology;
 mod typed;
+mod usage;
 pub mod v2x;
 mod vehicles;
 
@@ -52,7 +55,10 @@ pub mod internal {
         AddedTopic, RadioSection, RadioTopic, RadioTopicError, SendFormat, SendSection, TopicPart,
         TxMode,
     };
+    pub use crate::subscribers::UnsupportedFilters;
+    pub use crate::terminals::{ListenerProtocol, TerminalKeys};
     pub use crate::topology::{AddedAuth, AddedMesh, AddedRetained, Topology};
+    pub use crate::usage::UsageSection;
     pub use crate::vehicles::{
         AddedAdmin, AddedListener, AddedSession, AddedShutdown, AddedWarnings, Advertise,
         AdvertiseError, Redirect,

@@ -15,7 +15,7 @@ use super::sections::{
     ShareGroupSection, TopicSection,
 };
 use super::security::{ApiKeySection, BACKEND_LISTS, BackendSection, OperatorSection};
-use super::{added, keys, typed};
+use super::{added, keys, terminals, typed};
 
 /// The entries of `list` in the form that their type reads.
 pub(crate) fn checked(place: &Source, list: &str, value: Value) -> Result<Value, ConfigError> {
@@ -37,7 +37,10 @@ fn checked_entry(
     };
     // A listener may be written as its URL alone.
     let is_url = list == "listeners" && entry.is_string();
-    let entry = if is_url { json!({ "url": entry }) } else { entry };
+    let mut entry = if is_url { json!({ "url": entry }) } else { entry };
+    if let Some(listener) = entry.as_object_mut().filter(|_| list == "listeners") {
+        terminals::split_scheme(listener);
+    }
     let Some(written) = entry.as_object() else {
         return complete(list, entry.clone()).map_err(|_| {
             refused("", &entry, format!("expected a table: write [[{list}]] before each entry"))

@@ -25,6 +25,9 @@ pub struct AddedListener {
     /// Where clients reach it.
     #[serde(default)]
     pub advertise: Option<Text<Advertise>>,
+    /// Those for terminals.
+    #[serde(flatten)]
+    pub terminals: crate::terminals::TerminalKeys,
 }
 
 /// `listeners.advertise`
@@ -101,6 +104,9 @@ impl fmt::Display for Advertise {
 }
 
 pub(crate) fn check_listeners(added: &[AddedListener], config: &Config) -> Result<(), ConfigError> {
+    for (listener, section) in added.iter().zip(&config.listeners) {
+        listener.terminals.check(section, config)?;
+    }
     for (index, listener) in added.iter().enumerate() {
         let Some(name) = &listener.name else { continue };
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
@@ -156,11 +162,25 @@ pub(crate) fn has_listener_certificate(config: &Config) -> bool {
 pub struct AddedSession {
     /// The most to which the Keep Alive of an open connection can be set. It cannot be if this is zero.
     pub keep_alive_set_max: Text<Span>,
+    /// Whether a `?` in a filter begins an expression.
+    pub subscription_filters: bool,
+    /// What becomes of a filter for something that Verge does not have.
+    pub unsupported_filters: crate::subscribers::UnsupportedFilters,
+    /// Messages a second to a session; 0 is unlimited.
+    pub deliver_rate_max: u32,
+    /// The same for their bytes.
+    pub deliver_bytes_rate_max: u64,
 }
 
 impl Default for AddedSession {
     fn default() -> Self {
-        Self { keep_alive_set_max: Text(Span(Duration::ZERO)) }
+        Self {
+            keep_alive_set_max: Text(Span(Duration::ZERO)),
+            subscription_filters: false,
+            unsupported_filters: <_>::default(),
+            deliver_rate_max: 0,
+            deliver_bytes_rate_max: 0,
+        }
     }
 }
 

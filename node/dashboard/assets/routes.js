@@ -32,6 +32,7 @@ import { sinksPage } from './pages/sinks.js';
 import { sqlPage } from './pages/sql.js';
 import { subscriptionsPage } from './pages/subscriptions.js';
 import { thingPage } from './pages/thing.js';
+import { usagePage } from './pages/usage.js';
 import { usersPage } from './pages/users.js';
 import { warningsPage } from './pages/warnings.js';
 
@@ -80,6 +81,7 @@ export const ROUTES = {
     { path: 'users', title: 'Users', icon: 'user', show: usersPage },
     { path: 'permissions', title: 'Permissions', icon: 'shield', show: permissionsPage },
     { path: 'bans', title: 'Bans', icon: 'ban', show: bansPage },
+    { path: 'usage', title: 'Usage', icon: 'bars', show: usagePage },
     { path: 'audit', title: 'Audit log', icon: 'list', role: 'administrator', show: auditPage },
   ],
   Data: [

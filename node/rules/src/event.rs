@@ -94,3 +94,57 @@ impl Event {
         Self::ALL.iter().copied().filter(is_selected)
     }
 }
+
+/// An [`Event`], or one of those that are newer than that released type.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AnyEvent {
+    Released(Event),
+    /// What a realm has used in an interval.
+    Usage,
+}
+
+impl AnyEvent {
+    /// The value of the field `event`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Released(event) => event.name(),
+            Self::Usage => "realm.usage",
+        }
+    }
+
+    /// The event's bit in a set of events.
+    #[must_use]
+    pub const fn bit(self) -> u32 {
+        match self {
+            Self::Released(event) => event.bit(),
+            Self::Usage => 1 << Event::ALL.len(),
+        }
+    }
+
+    /// The events that a filter selects. No wildcard selects usage, because that starts the counting.
+    pub fn matching(filter: &str) -> impl Iterator<Item = Self> {
+        let usage = (filter.strip_prefix(PREFIX) == Some("usage")).then_some(Self::Usage);
+        Event::matching(filter).map(Self::Released).chain(usage)
+    }
+}
+
+impl From<Event> for AnyEvent {
+    fn from(event: Event) -> Self {
+        Self::Released(event)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_its_own_topic_selects_usage() {
+        assert_eq!(Vec::from_iter(AnyEvent::matching("$events/usage")), [AnyEvent::Usage]);
+        assert!(AnyEvent::matching("$events/#").all(|event| event != AnyEvent::Usage));
+        assert!(Event::ALL.iter().all(|event| event.bit() != AnyEvent::Usage.bit()));
+    }
+}

@@ -7,10 +7,12 @@
 //! | `mapping` | rows to messages, and remote topics to local ones |
 //! | `protocol` | the MQTT of one connection, without I/O |
 //! | `exchange` | connects, and sends rows again or gives them up |
+//! | `repeats` | a source's last commands, for its next node |
 
 mod exchange;
 mod mapping;
 mod protocol;
+mod repeats;
 
 use std::time::Duration;
 

@@ -34,8 +34,10 @@ mod sessions;
 mod settings;
 mod sites;
 pub mod storage;
+mod terminals;
 mod things;
 mod topics;
+mod usage;
 mod v2x;
 pub mod views;
 mod warnings;
@@ -184,6 +186,7 @@ fn api() -> Api {
         .routes(routes!(cloud::sinks))
         .routes(routes!(cloud::query))
         .routes(routes!(history::history))
+        .routes(routes!(usage::usage))
         .merge(fleet::routes())
         .merge(messages::routes())
         .merge(functions::routes())

@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use verge_broker_core::counters::Metric;
+use verge_broker_core::internal::{Subscribers, Withheld};
 use verge_broker_core::shard::api::ShardCounts;
 use verge_service::admin::metrics::{self, Gauge};
 use verge_service::admin::page::ApiError;
@@ -155,32 +156,21 @@ pub(super) async fn metrics(
     let certificates = metrics::certificates(&admin.listeners.expiries());
     let text = metrics::text(&counters, &gauges) + &certificates + &of_mesh;
     let text = text + &admin.functions.metrics() + &super::v2x::metrics(&admin);
-    let text = text + &realms(&admin.shared.realms) + &super::things::metrics(&admin.shared.things);
+    let text = text
+        + &super::usage::metrics(&admin).await?
+        + &super::things::metrics(&admin.shared.things);
     let text =
         text + &admin.listeners.files().map(|it| super::files::metrics(it)).unwrap_or_default();
     let text = text + &super::queues::counts::metrics(&admin.queue_status().await?);
+    let text = text + &super::terminals::metrics(&admin.listeners.all());
+    let text = text + &withheld(admin.shared.subscribers());
     let text = text + &super::custody::metrics(&admin).await?;
     Ok((CONTENT_TYPE, text + &admin.access.metrics() + &admin.rules.metrics()).into_response())
 }
 
-/// What the first realms with quotas use.
-fn realms(realms: &verge_broker_core::realms::Realms) -> String {
-    const REALMS_MAX: usize = 1_000;
-    let mut all = Vec::new();
-    realms.for_each(|realm, used| {
-        all.extend((all.len() < REALMS_MAX).then(|| (realm.to_owned(), used)))
-    });
-    let family = |(at, (name, help)): (usize, (&str, &str))| {
-        metrics::family(
-            name,
-            help,
-            all.iter().map(|(realm, used)| (vec![("realm", realm.as_str())], used[at] as u64)),
-        )
-    };
-    let families = [
-        ("realm_connections", "Connections of a realm with a quota"),
-        ("realm_sessions", "Sessions of a realm with a quota"),
-        ("realm_queued_bytes", "Bytes in the queues of a realm with a quota for them"),
-    ];
-    families.into_iter().enumerate().map(family).collect()
+fn withheld(subscribers: &Subscribers) -> String {
+    let counts = Withheld::ALL
+        .map(|reason| (vec![("reason", reason.as_str())], subscribers.withheld(reason)));
+    let help = "Messages that a subscriber's expression, $every/ or delivery rate has kept from it";
+    metrics::family("deliveries_withheld_total", help, counts)
 }

@@ -3,11 +3,12 @@
 use verge_broker_core::extension::{
     DelayedBounds, EventSettings, Extensions, QueueSettings, TopicMetrics,
 };
-use verge_broker_core::internal::Radio;
+use verge_broker_core::internal::{Radio, SubscriberSettings};
 use verge_broker_core::router::{GroupStrategy, SharedSettings};
 use verge_config::extensions::{
     EventScope, auto_subscriptions, counted_topics, events, rewrites, session_rules,
 };
+use verge_config::internal::{Configuration, UnsupportedFilters};
 use verge_config::{Config, ConfigError};
 use verge_model::feature::MissingFeature;
 use verge_runtime::clock;
@@ -51,6 +52,7 @@ pub(super) fn extensions(
             MissingFeature::new("signatures")
         )));
     }
+    crate::listener::terminal::check_feature(config)?;
     let radios = config.added.radios.iter();
     let radios = radios.map(|it| Radio::new(it.client_id().into(), it.trust_warnings));
     Ok(Extensions {
@@ -72,4 +74,12 @@ pub(super) fn extensions(
             .with_radios(radios.collect()),
         ..Extensions::default()
     })
+}
+
+pub(super) fn subscribers(config: &Configuration) -> SubscriberSettings {
+    SubscriberSettings {
+        has_expressions: config.added.session.subscription_filters,
+        refuses_unsupported: config.added.session.unsupported_filters == UnsupportedFilters::Refuse,
+        rates: config.delivery_rates().into(),
+    }
 }

@@ -31,7 +31,9 @@ impl Parts {
             let level = changes("log.").then(|| Level::of(&config.log)).transpose()?;
             let rules = changes("topics").then(|| settings::topic_rules(config)).transpose();
             let rules = rules.map_err(|error| ConfigError::Conflict(format!("topics: {error}")))?;
-            let has_limits = ["topics", "queue.", "session.", "retained."].into_iter().any(changes);
+            let has_limits = ["topics", "queue.", "session.", "retained.", "realms", "usage."]
+                .into_iter()
+                .any(changes);
             let topology = changes("mesh.topology").then(|| leaves::stance(&config.added.mesh));
             let (parts, config) = (self.clone(), config.clone());
             Ok(Box::new(move || {
@@ -49,6 +51,9 @@ impl Parts {
     }
 
     fn set_limits(&self, config: &Configuration) {
+        self.shared.set_realm_quotas(&config.realms);
+        self.shared.realms.set_usage_interval(config.added.usage.interval());
+        self.shared.subscribers().configure(extensions::subscribers(config));
         self.shared.retained.set_limits(settings::retained(config));
         let outputs = settings::outputs(config, self.mailboxes.shards.len());
         let outputs = OutputLimits { one: outputs.one, total: outputs.total };

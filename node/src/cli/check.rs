@@ -68,6 +68,8 @@ pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
     if let Some((key, missing)) = missing_feature(&loaded.config, FEATURES) {
         return Err(Failure::setup(format!("{}: {key}: {missing}", file.display())));
     }
+    crate::listener::terminal::check_feature(&loaded)
+        .map_err(|error| Failure::setup(format!("{}: {error}", file.display())))?;
     #[cfg(feature = "signatures")]
     for it in crate::signatures::load(&loaded.config.signatures)
         .map_err(|error| Failure::setup(format!("{}: {error}", file.display())))?

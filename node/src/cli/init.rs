@@ -240,6 +240,9 @@ advertise = "{advertise}"
 topology = "{topology}"
 ca = {authorities}
 
+[session]
+unsupported_filters = "refuse"
+
 [settings]
 issuers = ["{node_id}"]
 

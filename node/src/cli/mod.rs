@@ -52,6 +52,7 @@ pub const FEATURES: &[(&str, bool)] = &[
     ("protobuf", cfg!(feature = "protobuf")),
     ("redis", cfg!(feature = "redis")),
     ("signatures", cfg!(feature = "signatures")),
+    ("terminals", cfg!(feature = "terminals")),
 ];
 
 /// The first key with which a node of these features would not start.

@@ -27,7 +27,7 @@ pub struct RunArgs {
     /// Directory for all persistent state
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
-    /// Client listener: tcp:// (mqtt://), tls:// (mqtts://), quic://, ws:// or wss://; repeatable
+    /// Client listener: tcp:// (mqtt://), tls:// (mqtts://), quic://, ws:// or wss://, or one for terminals; repeatable
     #[arg(long, value_name = "URL")]
     pub listen: Vec<String>,
     /// UDP address for links from other nodes

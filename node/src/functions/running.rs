@@ -8,6 +8,7 @@ use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use verge_broker_core::internal::Amount;
 use verge_broker_core::internal::ToShard;
 use verge_broker_core::rules::{Custody, Outputs};
 use verge_broker_core::shared::NodeShared;
@@ -77,6 +78,10 @@ impl Running {
             match catch_unwind(AssertUnwindSafe(|| runner.poll(now))) {
                 Ok(None) => continue,
                 Ok(Some(report)) => {
+                    if let Some((author, shared)) = runner.last_author().zip(self.shared.upgrade())
+                    {
+                        shared.realms.charge(author, Amount::FunctionFuel, report.fuel);
+                    }
                     let mut changes = runner.changes();
                     if let Some(changes) = changes.as_mut().filter(|_| created_at.is_some()) {
                         changes.rows.push((StateChanges::CREATED_AT.into(), created_at.clone()));

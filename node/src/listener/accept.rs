@@ -22,6 +22,7 @@ use super::first_packet::{Verdict, judge};
 use super::gate::{self, Bench, NoBench, Refusal};
 use super::incoming::Incoming;
 use super::proxy::{self, ProxyError, Source};
+use super::terminal::{Terminals, Translator, Wire};
 use super::transport::{self, Socket, Transport};
 use super::ws::head::Page;
 use super::ws::{self, Violation, Ws};
@@ -160,6 +161,7 @@ pub async fn serve(listener: Arc<Listener>, doorman: Doorman, mut stop: watch::R
                     }
                 });
             }
+            Err(_) if *stop.borrow() => return,
             Err(error) => {
                 if rests(&error) {
                     tracing::warn!(listener = %listener.url, %error, "accepting is paused");
@@ -231,7 +233,10 @@ impl NoConnection {
             Self::Tls(_) | Self::Certificate(_) => "tls_handshake",
             Self::Request(_) => "websocket_handshake",
             Self::Rate => "connection_rate",
-            Self::Ended(error) => violation(error).map_or("connect_ended", Violation::label),
+            Self::Ended(error) => violation(error)
+                .map(Violation::label)
+                .or(Translator::label_of(error))
+                .unwrap_or("connect_ended"),
         }
     }
 }
@@ -267,7 +272,8 @@ async fn welcome(
     // A page of another machine can use a browser on this one.
     let is_borrowed = shown.page.is_foreign && source.peer.ip().is_loopback();
     let is_own = source.is_known && !is_borrowed;
-    let origin = Origin { peer: source.peer, is_own, certificate: shown.certificate };
+    let (certificate, terminals) = (shown.certificate, shown.terminals);
+    let origin = Origin { peer: source.peer, is_own, certificate, terminals };
     let admitting = Box::pin(admit(listener, doorman, origin, (shown.shard, &shown.bytes)));
     let admitted = timeout(doorman.connect_timeout, admitting).await;
     let Admitted { shard, info, admission } = admitted.map_err(|_| NoConnection::ConnectTimeout)?;
@@ -315,13 +321,17 @@ async fn introduced(
     let shown = match &listener.tls {
         None => {
             let certificate = source.subject.take().map(PeerCertificate::named);
-            match listener.ws_path() {
-                None => {
+            match (listener.ws_path(), listener.terminals()) {
+                (None, Some(terminals)) => {
+                    let guest = terminal_guest(doorman, terminals, socket, certificate).await?;
+                    guest.shown(listener, doorman, refusal).await
+                }
+                (None, None) => {
                     Guest::of(socket, Transport::Tcp, certificate)
                         .shown(listener, doorman, refusal)
                         .await
                 }
-                Some(path) => {
+                (Some(path), _) => {
                     let guest =
                         web_guest(listener, path, socket, Transport::Ws, certificate).await?;
                     guest.shown(listener, doorman, refusal).await
@@ -349,13 +359,17 @@ async fn introduced(
             };
             let by_proxy = source.subject.take().map(PeerCertificate::named);
             let certificate = verified.map_err(NoConnection::Certificate)?.or(by_proxy);
-            match listener.ws_path() {
-                None => {
+            match (listener.ws_path(), listener.terminals()) {
+                (None, Some(terminals)) => {
+                    let guest = terminal_guest(doorman, terminals, stream, certificate).await?;
+                    guest.shown(listener, doorman, refusal).await
+                }
+                (None, None) => {
                     Guest::of(Box::new(stream), Transport::Tls, certificate)
                         .shown(listener, doorman, refusal)
                         .await
                 }
-                Some(path) => {
+                (Some(path), _) => {
                     let guest =
                         web_guest(listener, path, stream, Transport::Wss, certificate).await?;
                     guest.shown(listener, doorman, refusal).await
@@ -376,6 +390,8 @@ struct Guest<S> {
     bytes: BytesMut,
     /// What its WebSocket request said.
     page: Page,
+    /// Set if it is a terminal.
+    terminals: Option<Arc<Terminals>>,
 }
 
 /// A connection whose shard is known.
@@ -385,6 +401,8 @@ struct Shown {
     shard: ShardIndex,
     bytes: Vec<u8>,
     page: Page,
+    /// Set if it is a terminal.
+    terminals: Option<Arc<Terminals>>,
 }
 
 /// The HTTP exchange of a WebSocket client.
@@ -409,7 +427,26 @@ async fn web_guest<S: AsyncRead + AsyncWrite + Unpin>(
     };
     bytes.truncate(payload);
     let bytes = BytesMut::from(&bytes[..]);
-    Ok(Guest { stream: ws, into_transport, certificate, bytes, page: granted.page })
+    Ok(Guest {
+        stream: ws,
+        into_transport,
+        certificate,
+        bytes,
+        page: granted.page,
+        terminals: None,
+    })
+}
+
+/// What a terminal says before its login.
+async fn terminal_guest(
+    doorman: &Doorman,
+    terminals: Arc<Terminals>,
+    wire: impl Wire + 'static,
+    certificate: Option<PeerCertificate>,
+) -> Result<Guest<Socket>, NoConnection> {
+    let greeting = terminals.greet(Box::new(wire), certificate.as_ref(), doorman);
+    let socket = Box::pin(greeting).await?;
+    Ok(Guest { terminals: Some(terminals), ..Guest::of(socket, Transport::Tcp, certificate) })
 }
 
 /// Gives a WebSocket client the time to read why it is refused.
@@ -438,7 +475,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guest<S> {
         into_transport: fn(S) -> Transport,
         certificate: Option<PeerCertificate>,
     ) -> Self {
-        Self { stream, into_transport, certificate, bytes: BytesMut::new(), page: Page::default() }
+        Self {
+            stream,
+            into_transport,
+            certificate,
+            bytes: BytesMut::new(),
+            page: Page::default(),
+            terminals: None,
+        }
     }
 
     /// Reads until the shard is known.
@@ -461,8 +505,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guest<S> {
             farewell(&mut self.stream).await;
             return Err(NoConnection::Rate);
         }
-        let Self { stream, into_transport, certificate, page, .. } = self;
-        Ok(Shown { transport: into_transport(stream), certificate, shard, bytes, page })
+        let Self { stream, into_transport, certificate, page, terminals, .. } = self;
+        Ok(Shown { transport: into_transport(stream), certificate, shard, bytes, page, terminals })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Authenticates a connection whose CONNECT has arrived, and selects its shard.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use verge_access::context::ClientIdBinding;
 use verge_access::password::{claimed_principal, credentials};
@@ -9,6 +10,7 @@ use verge_config::sections::Anonymous;
 use verge_model::ClientKey;
 use verge_mqtt_proto::{Packet, ProtocolVersion, ReasonCode, decode};
 
+use super::terminal::Terminals;
 use super::{Doorman, Listener};
 use crate::access::{Attempt, PeerCertificate};
 
@@ -19,6 +21,8 @@ pub(super) struct Origin {
     /// page from another host uses a local browser.
     pub(super) is_own: bool,
     pub(super) certificate: Option<PeerCertificate>,
+    /// Set if the client is a terminal.
+    pub(super) terminals: Option<Arc<Terminals>>,
 }
 
 /// A connection that is ready for its shard, which also answers a client that was refused.
@@ -35,7 +39,7 @@ pub(super) async fn admit(
     origin: Origin,
     (shard, bytes): (ShardIndex, &[u8]),
 ) -> Admitted {
-    let Origin { peer, is_own, certificate } = origin;
+    let Origin { peer, is_own, certificate, terminals } = origin;
     let mut info =
         listener.info(peer, certificate.as_ref().and_then(|it| it.common_name()).cloned());
     info.allow_anonymous &= is_own || listener.terms.load().anonymous != Anonymous::Loopback;
@@ -69,7 +73,10 @@ pub(super) async fn admit(
             tokio::time::sleep(delay.min(doorman.connect_timeout / 2)).await;
         }
     }
-    let mut admission = doorman.access.admit_in(&terms.context, attempt, Some(&connect)).await;
+    let mut admission = match terminals {
+        Some(terminals) => Some(terminals.admit(&terms.context, attempt, &connect, doorman).await),
+        None => doorman.access.admit_in(&terms.context, attempt, Some(&connect)).await,
+    };
     let decided = admission.as_ref().and_then(|admission| admission.principal.clone());
     if decided == Some(Err(ReasonCode::BadUserNameOrPassword)) {
         failures.note(peer.ip(), name, doorman.clock.now().mono);

@@ -57,6 +57,7 @@ impl Advertiser<'_> {
         let problem = |(section, added): (&ListenerSection, AddedListener)| {
             let url = &section.url.0;
             let cause = match (&added.advertise, self.url_of(url, section, &added)) {
+                _ if added.terminals.is_on() => return None,
                 (Some(_), Some(chosen)) if self.granted(&chosen) != chosen.to_string() => {
                     format!("this node's grant lacks the host {}", host_of(&chosen))
                 }
@@ -88,6 +89,7 @@ impl Advertiser<'_> {
         added: &AddedListener,
     ) -> Option<ListenerUrl> {
         match &added.advertise {
+            _ if added.terminals.is_on() => return None,
             Some(Text(Advertise::At { host, port })) => return Some(moved(url, host, *port)),
             Some(Text(Advertise::None)) => return None,
             // Its own address admits only the proxy.
@@ -161,12 +163,15 @@ pub(crate) fn for_handshake(
     let chosen =
         config.client_listeners().zip(own).zip(&usual).filter_map(|(((_, added), own), usual)| {
             match added.advertise {
+                _ if added.terminals.is_on() => None,
                 Some(_) => own.advertised.as_deref().map(str::to_owned),
                 None => Some(usual.clone()),
             }
         });
     // A node without any counts as one that serves no clients.
-    Some(Vec::from_iter(chosen)).filter(|all| !all.is_empty()).unwrap_or(usual)
+    let shown = config.client_listeners().zip(&usual);
+    let shown = shown.map(|((_, added), usual)| added.terminals.protocol.in_url(usual));
+    Some(Vec::from_iter(chosen)).filter(|all| !all.is_empty()).unwrap_or_else(|| shown.collect())
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Client listeners, which take a connection from accept to the shard that serves its client.
 //!
 //! ```text
-//! listener ─accept─▶ PROXY ─▶ TLS, QUIC ─▶ WebSocket ─▶ CONNECT ─▶ chain ─▶ hash(client) ─▶ shard's arrivals
+//! listener ─accept─▶ PROXY ─▶ TLS, QUIC ─▶ WebSocket, terminal ─▶ CONNECT ─▶ chain ─▶ hash(client) ─▶ shard's arrivals
 //! ```
 //!
 //! The listener inspects the first packet to run the authentication chain and select the shard. The shard receives all bytes
@@ -23,6 +23,7 @@ mod proxy;
 pub mod quic;
 pub(crate) mod room;
 pub(crate) mod steps;
+pub(crate) mod terminal;
 pub mod tls;
 pub mod transport;
 pub mod ws;
@@ -32,12 +33,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::watch;
 use verge_access::context::{Context, NameSource};
 use verge_broker_core::shard::api::{Admission, ConnectionInfo};
 use verge_config::Config;
+use verge_config::internal::TerminalKeys;
 use verge_config::memory::Shares;
 use verge_config::sections::{Anonymous, ClientCertificate, ListenerSection, NodeSection};
 use verge_config::text::{ListenerUrl, Network, Text};
@@ -52,6 +54,7 @@ use self::gate::{Gate, GateTerms, NoBench};
 use self::quic::keys::QuicKeys;
 use self::room::{Full, Seats};
 pub use self::room::{Place, Room};
+use self::terminal::Terminals;
 use self::transport::Transport;
 use crate::access::{Attempt, ListenerAccess};
 use crate::tls::live::{Live, Material};
@@ -75,6 +78,8 @@ pub struct Listener {
     live: Option<Arc<Live>>,
     packet_bytes_max: std::sync::atomic::AtomicUsize,
     terms: Arc<ArcSwap<Terms>>,
+    /// Set if its next clients are terminals.
+    terminals: ArcSwapOption<Terminals>,
     seats: Seats,
     /// For connections that have not said CONNECT.
     gate: Gate,
@@ -223,6 +228,7 @@ impl Listener {
             live: live.filter(|_| asked.scheme.has_tls()).cloned(),
             packet_bytes_max: config.session.packet_bytes_max.into(),
             terms,
+            terminals: ArcSwapOption::empty(),
             seats: Seats::default(),
             gate: Gate::default(),
             full: AtomicBool::new(false),
@@ -245,6 +251,37 @@ impl Listener {
         is_new
     }
 
+    /// Sets what connections to come speak. Whether its keys are others.
+    pub(crate) fn set_terminals(
+        &self,
+        section: &ListenerSection,
+        keys: &TerminalKeys,
+        config: &Config,
+    ) -> bool {
+        let before = self.terminals();
+        self.terminals.store(Terminals::of(section, keys, config, before.as_deref()).map(Arc::new));
+        before.map_or(keys.is_on(), |before| before.keys != *keys)
+    }
+
+    /// Stops listening. Until then the kernel completes connections that nobody accepts, and a client of TLS may take
+    /// their reset for a fatal error.
+    pub(crate) fn refuse_connections(&self) {
+        if let Door::Tcp(socket) = &self.door
+            && let Err(error) = rustix::net::shutdown(socket, rustix::net::Shutdown::Read)
+        {
+            tracing::debug!(listener = %self.url, %error, "a listener cannot be shut down");
+        }
+    }
+
+    pub(crate) fn terminals(&self) -> Option<Arc<Terminals>> {
+        self.terminals.load_full()
+    }
+
+    /// Its URL, with its terminals' protocol in the scheme.
+    pub(crate) fn shown_url(&self) -> String {
+        self.terminals().map(|it| it.keys.protocol).unwrap_or_default().in_url(&self.url)
+    }
+
     /// The path of WebSocket clients.
     fn ws_path(&self) -> Option<&str> {
         self.asked.scheme.has_path().then_some(&*self.asked.path)
@@ -256,6 +293,7 @@ impl Listener {
         let has_rate = terms.gate.rate_max > 0;
         self.tls.is_none()
             && self.ws_path().is_none()
+            && self.terminals.load().is_none()
             && terms.proxies.is_none()
             && !has_rate
             && terms.access.mountpoint.is_none()

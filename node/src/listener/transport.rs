@@ -16,6 +16,7 @@ use verge_model::Millis;
 
 use super::quic::QuicTransport;
 use super::quic::transport::Moved;
+use super::terminal::Translator;
 use super::tls::stream::TlsStream;
 use super::ws::Ws;
 
@@ -24,7 +25,7 @@ pub(super) const PIECES_MAX: usize = 128;
 
 /// A client's transport.
 pub enum Transport {
-    /// Plain TCP.
+    /// A socket that yields MQTT.
     Tcp(Socket),
     /// TLS. Boxed: a session is a kilobyte, and most connections may be plain.
     Tls(Box<TlsStream<Socket>>),
@@ -52,6 +53,8 @@ pub struct Held {
 /// The runtime keeps a few hundred bytes for each of its sockets, and a task's; a shard's own epoll
 /// (`shard::ready`) keeps two bits, which are here. A socket of a shard wakes nobody: what it is
 /// ready for is told by [`Socket::set_ready`].
+///
+/// That of a terminal is read and written through its translation, so it too yields MQTT.
 pub struct Socket(Home);
 
 enum Home {
@@ -59,6 +62,8 @@ enum Home {
     Runtime(Box<TcpStream>),
     /// A shard's, or on its way there.
     Shard { stream: std::net::TcpStream, may_read: bool, ended: bool },
+    /// A terminal's, whose own socket is in one of those homes.
+    Terminal(Box<Translator>),
     /// Only inside [`Socket::park`], or after it failed.
     Lost,
 }
@@ -108,11 +113,15 @@ impl Socket {
         Self(Home::Runtime(Box::new(stream)))
     }
 
+    pub(super) fn translated(translator: Box<Translator>) -> Self {
+        Self(Home::Terminal(translator))
+    }
+
     /// Ready when it is worth a read.
     pub(super) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &self.0 {
             Home::Runtime(stream) => stream.poll_read_ready(cx),
-            Home::Shard { .. } | Home::Lost => Poll::Ready(Ok(())),
+            Home::Shard { .. } | Home::Terminal(_) | Home::Lost => Poll::Ready(Ok(())),
         }
     }
 
@@ -121,12 +130,14 @@ impl Socket {
         match &self.0 {
             Home::Runtime(stream) => stream.peek(buf).await,
             Home::Shard { stream, .. } => stream.peek(buf),
-            Home::Lost => Err(io::ErrorKind::NotConnected.into()),
+            Home::Terminal(_) | Home::Lost => Err(io::ErrorKind::NotConnected.into()),
         }
     }
 
     fn park(&mut self) -> io::Result<()> {
-        if let Home::Runtime(stream) = std::mem::replace(&mut self.0, Home::Lost) {
+        if let Home::Terminal(translator) = &mut self.0 {
+            translator.wire.socket_mut().park()?;
+        } else if let Home::Runtime(stream) = std::mem::replace(&mut self.0, Home::Lost) {
             let stream = stream.into_std()?;
             self.0 = Home::Shard { stream, may_read: true, ended: false };
         }
@@ -138,12 +149,17 @@ impl Socket {
         if let Home::Shard { may_read, ended, .. } = &mut self.0 {
             *may_read |= ready.read;
             *ended |= ready.ended;
+        } else if let Home::Terminal(translator) = &mut self.0 {
+            translator.wire.socket_mut().set_ready(ready);
         }
     }
 
     /// Whether the peer has closed its side. With `ask`, the kernel is asked, in case the shard has not
     /// been told yet.
-    fn has_ended(&self, ask: bool) -> bool {
+    pub(super) fn has_ended(&self, ask: bool) -> bool {
+        if let Home::Terminal(translator) = &self.0 {
+            return translator.has_ended(ask);
+        }
         let Home::Shard { stream, ended, .. } = &self.0 else { return false };
         let mut watched = [PollFd::new(stream, PollFlags::RDHUP)];
         *ended || ask && rustix::event::poll(&mut watched, 0).is_ok_and(|ready| ready > 0)
@@ -154,6 +170,7 @@ impl Socket {
     pub fn of_shard(&self) -> Option<&std::net::TcpStream> {
         match &self.0 {
             Home::Shard { stream, .. } => Some(stream),
+            Home::Terminal(translator) => translator.wire.socket().of_shard(),
             Home::Runtime(_) | Home::Lost => None,
         }
     }
@@ -206,6 +223,7 @@ impl AsyncRead for Socket {
                 buf.advance(count);
                 Poll::Ready(Ok(()))
             }
+            Home::Terminal(translator) => translator.poll_read(cx, buf),
             Home::Lost => lost(),
         }
     }
@@ -220,6 +238,9 @@ impl AsyncWrite for Socket {
         match &mut self.0 {
             Home::Runtime(stream) => Pin::new(&mut **stream).poll_write(cx, bytes),
             Home::Shard { stream, .. } => ready_or_later(|| send(stream, bytes)),
+            Home::Terminal(translator) => {
+                Poll::Ready(Ok(translator.write(&[io::IoSlice::new(bytes)])))
+            }
             Home::Lost => lost(),
         }
     }
@@ -232,6 +253,7 @@ impl AsyncWrite for Socket {
         match &mut self.0 {
             Home::Runtime(stream) => Pin::new(&mut **stream).poll_write_vectored(cx, slices),
             Home::Shard { stream, .. } => ready_or_later(|| stream.write_vectored(slices)),
+            Home::Terminal(translator) => Poll::Ready(Ok(translator.write(slices))),
             Home::Lost => lost(),
         }
     }
@@ -240,9 +262,12 @@ impl AsyncWrite for Socket {
         true
     }
 
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // It has no buffer of its own.
-        Poll::Ready(Ok(()))
+    #[inline]
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match &mut self.0 {
+            Home::Terminal(translator) => translator.poll_flush(cx),
+            Home::Runtime(_) | Home::Shard { .. } | Home::Lost => Poll::Ready(Ok(())),
+        }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -253,6 +278,7 @@ impl AsyncWrite for Socket {
                 Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(()),
                 done => done,
             }),
+            Home::Terminal(translator) => translator.poll_shutdown(cx),
             Home::Lost => lost(),
         }
     }
@@ -304,10 +330,11 @@ impl Transport {
         }
     }
 
-    /// Hands what TLS and WebSocket still hold to the socket.
+    /// Hands what TLS, WebSocket and a terminal's translation still hold to the socket.
     pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
-            Self::Tcp(_) | Self::Quic(_) => Poll::Ready(Ok(())),
+            Self::Tcp(socket) => Pin::new(socket).poll_flush(cx),
+            Self::Quic(_) => Poll::Ready(Ok(())),
             Self::Tls(stream) => Pin::new(&mut **stream).poll_flush(cx),
             Self::Ws(stream) => Pin::new(&mut **stream).poll_flush(cx),
             Self::Wss(stream) => Pin::new(&mut **stream).poll_flush(cx),
@@ -329,6 +356,7 @@ impl Transport {
     #[must_use]
     pub fn held(&self) -> Held {
         match self {
+            Self::Tcp(Socket(Home::Terminal(translator))) => translator.held(),
             Self::Tcp(_) | Self::Ws(_) => Held::default(),
             Self::Tls(stream) => stream.held(),
             Self::Wss(stream) => stream.get_ref().held(),
@@ -336,12 +364,12 @@ impl Transport {
         }
     }
 
-    /// Bytes of a TLS record whose end has not come.
+    /// Bytes of a TLS record, or a terminal's frame, whose end has not come.
     #[inline]
     #[must_use]
     pub fn begun_record_bytes(&self) -> usize {
         match self {
-            Self::Tls(_) | Self::Wss(_) => self.held().begun,
+            Self::Tls(_) | Self::Wss(_) | Self::Tcp(Socket(Home::Terminal(_))) => self.held().begun,
             Self::Tcp(_) | Self::Ws(_) | Self::Quic(_) => 0,
         }
     }
@@ -386,6 +414,13 @@ impl Transport {
     /// Whether the client's close can be among its bytes, so that only a read shows it.
     pub(crate) fn closes_in_band(&self) -> bool {
         matches!(self, Self::Tls(_) | Self::Ws(_) | Self::Wss(_))
+    }
+
+    /// Its translation, if its client is a terminal.
+    #[inline]
+    pub(crate) fn translator(&mut self) -> Option<&mut Translator> {
+        let Self::Tcp(Socket(Home::Terminal(translator))) = self else { return None };
+        Some(translator)
     }
 
     /// The socket of its own; QUIC's clients share one that belongs to no shard.

@@ -22,6 +22,8 @@ use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 
 use super::output_budget::Owed;
 use super::read_priority::{Credit, Queue};
+use super::terminals::Deadlines;
+use crate::listener::terminal::Translator;
 use crate::listener::transport::{Held, InLines, Ready, Transport};
 use crate::listener::{self, Bench, Place};
 
@@ -154,6 +156,8 @@ pub(super) struct Connections {
     newcomers: VecDeque<ConnId>,
     /// What slow ones are owed.
     pub(super) owed: Owed,
+    /// Those of terminals.
+    pub(super) deadlines: Deadlines,
     /// What events of a connection are logged in, where anybody asks for it.
     spans: FxHashMap<ConnId, tracing::Span>,
 }
@@ -324,6 +328,13 @@ impl Connections {
         self.slots.get_mut(slot(id)).filter(|connection| connection.id == id)
     }
 
+    /// The translation of a connection that is a terminal's.
+    #[inline]
+    pub(super) fn terminal(&mut self, id: ConnId) -> Option<(&mut Translator, &mut Deadlines)> {
+        let connection = self.slots.get_mut(slot(id)).filter(|connection| connection.id == id)?;
+        Some((connection.transport.translator()?, &mut self.deadlines))
+    }
+
     /// Whether a connection left more than so many bytes of a packet.
     pub(super) fn is_amid_more_than(&mut self, id: ConnId, bytes: usize) -> bool {
         self.get_mut(id)
@@ -337,6 +348,9 @@ impl Connections {
 
     /// Ends a connection.
     pub(super) fn remove(&mut self, id: ConnId) {
+        if let Some((translator, deadlines)) = self.terminal(id) {
+            deadlines.cancel(id, translator);
+        }
         if self.get_mut(id).is_some() {
             // A QUIC connection's task ends when it is woken, which its transport's end does.
             self.slots.remove(slot(id));
@@ -349,7 +363,9 @@ impl Connections {
 
     /// Whether a connection is a socket and nothing else, so that closing it says all there is to say.
     pub(super) fn is_bare(&mut self, id: ConnId) -> bool {
-        self.get_mut(id).is_some_and(|connection| matches!(connection.transport, Transport::Tcp(_)))
+        self.get_mut(id).is_some_and(|Connection { transport, .. }| {
+            matches!(transport, Transport::Tcp(_)) && transport.translator().is_none()
+        })
     }
 
     /// Lets a connection write its last bytes and end, when it is looked after next.

@@ -16,6 +16,7 @@ use super::turn::{Driver, End, READ_BYTES};
 use crate::listener;
 use crate::listener::quic::runtime;
 use crate::listener::quic::transport::Moved;
+use crate::listener::terminal::Translator;
 use crate::listener::transport::{Socket, Transport};
 
 /// What an output may grow to while it waits, if memory is short: as much as a new buffer has room for.
@@ -196,7 +197,8 @@ impl Driver {
         if self.taps.is_on() {
             self.taps.after_write(id, after);
         }
-        let blocked = written.is_pending();
+        let (blocked, is_terminal) =
+            (written.is_pending(), connection.transport.translator().is_some());
         let was_blocked = std::mem::replace(&mut connection.write_blocked, blocked);
         if blocked && !was_blocked {
             // Only now is it known that the transport keeps what it took earlier.
@@ -220,6 +222,9 @@ impl Driver {
         } else if (before >= low || was_blocked) && after < low {
             self.core.handle_writable(id, now);
             self.again = true;
+            self.wake_reader(id);
+        }
+        if is_terminal && self.tend_terminal(id) {
             self.wake_reader(id);
         }
         before - after
@@ -299,6 +304,7 @@ impl Driver {
         if self.connections.get_mut(id).is_some_and(|connection| connection.is_silent()) {
             self.core.count_closed("connect_ended");
         }
+        Translator::label_of(error).into_iter().for_each(|label| self.core.count_closed(label));
         match listener::violation(error) {
             None => self.connections.remove(id),
             // The client is told why; WebSocket has it in place.

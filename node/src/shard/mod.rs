@@ -29,6 +29,7 @@ mod reader;
 mod ready;
 mod streams;
 mod tap;
+mod terminals;
 mod turn;
 mod write_queues;
 

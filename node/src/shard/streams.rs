@@ -194,6 +194,9 @@ impl Driver {
         if left == 0 {
             *out = Pieces::default();
         }
+        if last.is_none() {
+            self.core.count_stream_written(id, before - left);
+        }
         // The mark may have been lower when it was found full.
         let crossed = last.is_none() && (before >= low || was_blocked) && left < low.min(before);
         let Some(stream) = streams.get_mut(no) else { return };

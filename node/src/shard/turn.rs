@@ -300,6 +300,7 @@ impl Driver {
             return self.poll_closing(id, cx);
         }
         let behind_writer = connection.behind_writer;
+        let is_terminal = connection.transport.translator().is_some();
         if connection.write_blocked {
             let now = self.clock.now();
             let written = self.write(id, now);
@@ -309,7 +310,11 @@ impl Driver {
         if !self.is_congested() && !behind_writer {
             self.poll_streams(id, cx);
         }
-        self.poll_read(id, cx)
+        let gone = self.poll_read(id, cx);
+        if is_terminal {
+            self.tend_terminal(id);
+        }
+        gone
     }
 
     /// The turn. True when the shard was told to stop and has nothing left to do.
@@ -332,6 +337,7 @@ impl Driver {
                 self.take_timeouts(now);
             }
             self.end_stalls(now);
+            self.take_terminal_timeouts(now);
             self.core.end_turn(now);
             self.run_outputs(now);
             self.send_mail();
@@ -564,7 +570,7 @@ impl Driver {
     /// When the turn is due if nothing happens before.
     fn next_turn(&self) -> Option<Instant> {
         let blocked = self.refused.is_some()
-            || !self.hearings.is_empty()
+            || self.hearings.iter().any(|hearing| hearing.is_polled)
             || !self.storing.is_empty()
             || self.timers_behind.is_some()
             || !self.hub_out.is_empty()
@@ -572,7 +578,7 @@ impl Driver {
         let retry = blocked.then(|| self.clock.now().mono + RETRY);
         let (lingering, stall) = (self.connections.next_deadline(), self.stalls.next_deadline());
         let timers = self.core.poll_timeout().filter(|_| self.timers_behind.is_none());
-        let due = [timers, lingering, stall, retry];
+        let due = [timers, lingering, stall, retry, self.connections.deadlines.next()];
         due.into_iter().flatten().min().map(|due| self.clock.instant_of(due))
     }
 }

@@ -63,6 +63,12 @@ impl fmt::Display for Tile {
 }
 
 impl Tile {
+    /// Whether a topic's level, counted from 1, is one of the tile's.
+    #[must_use]
+    pub fn has_level(&self, level: usize) -> bool {
+        (self.first..=self.last.unwrap_or(usize::MAX)).contains(&level)
+    }
+
     /// The centre of a topic's tile. `None` if it has none of the levels, or one is no valid character.
     #[must_use]
     pub fn centre(&self, topic: &str) -> Option<LatLon> {

@@ -86,7 +86,15 @@ pub const DORMANT: Rows = Rows { prefix: b"dormant/", is_data: false };
 /// The circles that a peer has announced beyond its range.
 pub const COVERAGE: Rows = Rows { prefix: b"coverage/", is_data: false };
 
-const ALL: [Rows; 30] = [
+/// The commands that a session was last sent.
+pub const SENT_COMMANDS: Rows = Rows { prefix: b"sent-commands/", is_data: false };
+
+/// Which of a filter's messages a session wants.
+pub const SELECTIONS: Rows = Rows { prefix: b"selection/", is_data: false };
+
+const ALL: [Rows; 32] = [
+    SELECTIONS,
+    SENT_COMMANDS,
     SENT_ROWS,
     COVERAGE,
     DORMANT,

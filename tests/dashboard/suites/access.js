@@ -43,6 +43,13 @@ async function controlsOf(page) {
 }
 
 export function accessSuite() {
+  it('shows what realms have used', async (t) => {
+    await connect(t, mesh.west, 'car-usage');
+    const page = await visit(t, 'usage');
+    await shows(rowWith(page, 'No realm'), /\d (B|kB|KiB|MB|MiB)/);
+    await screenshot(page, 'usage');
+  });
+
   it('signs in by password and by key, offers what the role allows, and signs out', async (t) => {
     await connect(t, mesh.west, 'car-roles');
     const page = await open(t, mesh.regional, 'nodes');

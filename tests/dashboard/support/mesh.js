@@ -37,6 +37,8 @@ const BROKER = `
 url = "tcp://127.0.0.1:0"
 [uplink]
 select = ["v2x/#"]
+[usage]
+interval = "60s"
 [v2x]
 topics = ["road/#"]
 [auth]

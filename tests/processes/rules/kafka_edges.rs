@@ -4,9 +4,9 @@ use serde_json::json;
 
 use super::kafka::{create_topic, python, with_topic};
 use super::{configured, connected, rule, send, subscriber};
-use crate::node::linked;
+use crate::node::{linked, routed};
 use crate::site::Site;
-use crate::time::{SOON, millis, now, until};
+use crate::time::{SOON, millis, now, pause, until};
 
 #[test]
 fn a_compacted_topic_gets_framed_values_and_tombstones_and_no_record_that_it_would_refuse() {
@@ -91,6 +91,57 @@ fn a_source_follows_added_partitions_a_topic_made_again_and_a_node_that_is_gone(
     create_topic(server, "'t', 1, 1");
     produce(0, "efghi");
     receives("efghi");
+}
+
+#[test]
+fn a_failed_node_of_a_source_delivers_no_command_after_a_newer_one_and_none_is_lost() {
+    let (site, server) = (Site::new(), &with_topic());
+    let produce = |values: &str| {
+        let each = format!("for value in '{values}': p.produce('t', value, 'car')");
+        python(server, &format!("p = k.Producer(server)\n{each}\nassert p.flush(20) == 0"))
+    };
+    let mut first = site.mesh_node("first", "regional", &[]).started();
+    let mut second = site.mesh_node("second", "regional", &[&first]).started();
+    let third = site.mesh_node("third", "regional", &[&first]).started();
+    linked(&[&first, &second, &third]);
+    let toml = format!(
+        "[[bridges]]\nname = 'mesh'\nurl = 'tcp://{}'\nfallback_urls = ['tcp://{}']\ntopic = 'cmd/${{key}}'\n\
+         [[sources]]\nname = 'commands'\nbrokers = ['{}']\ntopics = ['t']\nbridge = 'mesh'\n",
+        first.mqtt, third.mqtt, server.addr
+    );
+    let mut car = subscriber(&second, "car", "cmd/car");
+    routed(&first, "cmd/car", &second);
+    routed(&third, "cmd/car", &second);
+    let cloud = configured(&site, site.cloud("cloud", &[&third]), &toml).started();
+    let published = || cloud.metric("verge_source_results_total", "published");
+    produce("1");
+    assert_eq!(car.next().text(), "1");
+    car.disconnect();
+
+    // Only the first node has these when it ends.
+    pause(millis(500));
+    second.kill();
+    produce("23");
+    until("they are acknowledged", || published() == 3);
+    first.kill();
+    produce("4");
+    until("the next node has the newest", || published() == 4);
+    second.start();
+    assert!(car.connect_patiently(second.mqtt));
+    let mut got = String::new();
+    while !got.ends_with('4') {
+        got.push_str(car.next().text());
+    }
+    assert_eq!(got, "234");
+
+    // The session remembers them at its next node.
+    car.disconnect();
+    assert!(car.connect_patiently(third.mqtt));
+    first.start();
+    send(&mut connected(&first, "desk"), "cmd/car", &json!(5));
+    assert_eq!(car.next().text(), "5");
+    car.work(millis(1_000));
+    assert!(car.take().is_none());
 }
 
 #[test]

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use verge_mqtt_proto::{Packet, Publish, QoS, ReasonCode};
+use verge_mqtt_proto::{Packet, Publish, PublishProperties, QoS, ReasonCode, UserProperties};
 
 use super::{Client, UNDER_WAY_MAX, id_of};
+use crate::components::receiving_less::READINGS;
 
 /// The names of such clients contain this.
 pub(crate) const SCRIPTED: &str = "script-";
@@ -62,13 +63,17 @@ impl Client {
         let (window, mut sent) = (script.unacknowledged.iter().take(UNDER_WAY_MAX), script.sent);
         for (id, (topic, payload)) in window.filter(|(id, _)| **id >= FIRST_ID + script.sent) {
             sent = id + 1 - FIRST_ID;
+            let level = Vec::from_iter(topic.strip_prefix(READINGS).map(|level| ("level", level)));
             out.extend(self.encode(&Packet::Publish(Publish {
                 dup: false,
                 qos: QoS::AtLeastOnce,
                 retain: false,
                 topic,
                 packet_id: Some(id_of(*id)),
-                properties: <_>::default(),
+                properties: PublishProperties {
+                    user_properties: UserProperties::from_pairs(&level),
+                    ..<_>::default()
+                },
                 payload: payload.as_bytes(),
             })));
         }

@@ -1,9 +1,11 @@
-//! Warnings, a work queue, a file, shadows and a job, together beside the traffic and the faults of every
-//! family. Their clients are in two realms, and grants are enforced. The family's own invariants hold too.
+//! Warnings, a work queue, a file, shadows, a job and a subscription filter, together beside the traffic and the faults of every
+//! family. Their clients are in two realms, whose usage is metered, and grants are enforced. The family's own invariants hold too.
 
 pub(crate) mod files;
 mod grants;
+pub(crate) mod receiving_less;
 pub(crate) mod things;
+mod usage;
 pub(crate) mod warnings;
 mod work_queues;
 
@@ -89,11 +91,14 @@ fn check(seed: u64) {
     let tasks = work_queues::add_to(&mut plan, rng);
     let vehicles = things::add_to(&mut plan, rng);
     let stolen = grants::add_to(&mut plan, rng);
+    let choosy = receiving_less::add_to(&mut plan, rng);
     plan.acts.sort_by_key(|(at, _)| *at);
     let world = &mut scenario::run_with(&plan, |world| {
         let mut settings = grants::prepare(world, &plan, stolen);
         settings.extend([work_queues::setting(), things::prepare(world)]);
         files::prepare(world, &plan);
+        usage::prepare(world);
+        receiving_less::prepare(world);
         restart_with(world, &settings);
     });
     if number("VERGE_SIM_SEED").is_some() {
@@ -105,7 +110,8 @@ fn check(seed: u64) {
     things::judge(world, &vehicles, plan.family);
     warnings::judge(world, &road);
     grants::judge(world, stolen);
-    judge_reports(world, stolen);
+    receiving_less::judge(world, choosy, plan.family);
+    usage::judge(world, |world| judge_reports(world, stolen));
     assert!(world.oracle.failures.is_empty(), "{:?}", world.oracle.failures);
 }
 

@@ -116,7 +116,7 @@ impl Act {
 }
 
 impl World {
-    pub(super) fn act(&mut self, act: Act) {
+    pub(crate) fn act(&mut self, act: Act) {
         self.note(format_args!("{act:?}"));
         match act {
             Act::Roam { client, to, polite } => {

@@ -232,6 +232,8 @@ impl World {
                     shards: rng.random_range(1..=2),
                     copying: family.copying(),
                     queue_bound: None,
+                    usage_interval: None,
+                    subscribers: <_>::default(),
                     waits: family.waits(),
                     takeover_will: family.takeover_will(),
                     power,

@@ -74,6 +74,8 @@ pub(crate) struct Node {
     /// Whether it has V2X topics.
     pub(crate) reads_v2x: bool,
     pub(crate) enforces_grants: bool,
+    pub(crate) usage_interval: Option<Duration>,
+    pub(crate) subscribers: verge_broker_core::internal::SubscriberSettings,
     /// The node that no grant confines.
     pub(crate) issuer: Option<NodeId>,
     /// Whether it speaks to nodes without a link by way of others.
@@ -239,6 +241,8 @@ impl Node {
         let stored =
             StoredTopology::load(&*store, self.role == Role::Rsu).expect("memory can be read");
         shared.use_leaves(self.role, &stored);
+        shared.realms.set_usage_interval(self.usage_interval);
+        shared.subscribers().configure(self.subscribers.clone());
         if self.queue_bound.is_some() {
             shared.set_queues(QueueSettings { policy: QueuePolicy::Reject, age_max: None });
         }

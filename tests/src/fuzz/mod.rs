@@ -13,6 +13,7 @@ mod rules;
 mod shard;
 mod site;
 mod streams;
+mod terminals;
 mod topics;
 mod v2x;
 
@@ -32,9 +33,12 @@ pub const TARGETS: &[Target] = &[
     Target { name: "connection", run: connection::run },
     Target { name: "decoders", run: decoders::run },
     Target { name: "frames", run: frames::run },
+    Target { name: "gbt32960", run: terminals::gbt32960 },
+    Target { name: "jt808", run: terminals::jt808 },
     Target { name: "rules", run: rules::run },
     Target { name: "shard", run: shard::run },
     Target { name: "streams", run: streams::run },
+    Target { name: "teltonika", run: terminals::teltonika },
     Target { name: "topics", run: topics::run },
     Target { name: "v2x", run: v2x::run },
 ];

@@ -40,7 +40,15 @@ impl Draft {
 
     pub(crate) fn publication(&self, origin: Origin) -> Publication<'_> {
         let &Self { ref topic, ref payload, qos, retain, .. } = self;
-        Publication { origin, named: topic.as_str(), mounted: None, payload, qos, retain }
+        Publication {
+            origin,
+            named: topic.as_str(),
+            mounted: None,
+            payload,
+            properties: None,
+            qos,
+            retain,
+        }
     }
 
     /// The message as it is published now.

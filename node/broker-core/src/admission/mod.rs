@@ -9,7 +9,7 @@
 mod draft;
 mod table;
 
-use verge_mqtt_proto::{QoS, TopicName};
+use verge_mqtt_proto::{PublishProperties, QoS, TopicName};
 use verge_things::Reserved;
 use verge_v2x::{Unverified, Verdict};
 
@@ -17,6 +17,7 @@ pub(crate) use self::draft::Draft;
 pub(crate) use self::table::{Origin, Policy};
 use crate::extension::counts::Counted;
 use crate::extension::delayed::is_reserved;
+use crate::meter::property_bytes;
 use crate::shared::NodeShared;
 
 /// A message that asks to be published.
@@ -28,6 +29,8 @@ pub(crate) struct Publication<'a> {
     /// Set by [`admit`] if the publisher has a mountpoint.
     pub(crate) mounted: Option<TopicName>,
     pub(crate) payload: &'a [u8],
+    /// Those of a client's PUBLISH.
+    pub(crate) properties: Option<&'a PublishProperties<'a>>,
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
 }
@@ -37,6 +40,11 @@ impl Publication<'_> {
     #[inline(always)]
     pub(crate) fn topic(&self) -> &str {
         self.mounted.as_ref().map_or(self.named, TopicName::as_str)
+    }
+
+    /// Those of its properties whose length a publisher chooses.
+    pub(crate) fn property_bytes(&self) -> usize {
+        self.properties.map_or(0, property_bytes)
     }
 }
 
@@ -49,6 +57,11 @@ pub(crate) trait Applicant {
     }
 
     fn is_beyond_quota(&mut self) -> bool {
+        false
+    }
+
+    /// Takes the message from its realm's rates, unless that exceeds them.
+    fn is_beyond_rate(&mut self, _: &Publication<'_>) -> bool {
         false
     }
 
@@ -113,6 +126,8 @@ pub(crate) enum Refusal {
     Banned,
     #[error("the queues of its realm are full")]
     Quota,
+    #[error("its realm publishes too fast")]
+    Rate,
     #[error("topic: only the node publishes there")]
     Reserved,
     #[error("topic: it belongs to shadows and jobs")]
@@ -210,6 +225,11 @@ fn check(
             if let Some(prefix) = applicant.mountpoint().filter(|_| !is_own()) {
                 let mounted = TopicName::parse(&[prefix, named].concat());
                 publication.mounted = Some(mounted.map_err(|_| Refusal::Unmountable)?);
+            }
+        }
+        Policy::Rate => {
+            if applicant.is_beyond_rate(publication) {
+                return Err(Refusal::Rate);
             }
         }
         Policy::Grant => {

@@ -64,6 +64,8 @@ visited! {
         Permission,
         /// Later policies see the mounted topic.
         Mountpoint,
+        /// A realm's `publish_rate_max` and `publish_bytes_rate_max`.
+        Rate,
         /// The topics that other nodes accept from this one.
         Grant,
         Signature,
@@ -95,6 +97,13 @@ impl Policy {
                 Client | DelayedClient | DelayedWill => true,
                 // Nobody would send them again, so each queue applies the quota.
                 DeclaredWill | Will | Delayed => false,
+                // They are in no realm.
+                Rule | Function | Bridge | Things | JobAnswer | System | Operator => false,
+            },
+            Self::Rate => match origin {
+                Client | DelayedClient => true,
+                // A client has one Will, and a delayed message was counted when it arrived.
+                DeclaredWill | Will | DelayedWill | Delayed => false,
                 // They are in no realm.
                 Rule | Function | Bridge | Things | JobAnswer | System | Operator => false,
             },

@@ -10,6 +10,8 @@ use verge_storage::LogKey;
 
 use super::{Hub, HubOutput};
 use crate::mail::HubAction;
+use crate::rules::input::Raised;
+use crate::shard::api::ShardIndex;
 use crate::shard::api::{Mail, Ticket, WillMail};
 
 impl Hub {
@@ -171,6 +173,15 @@ impl Hub {
                     self.outputs.push_back(HubOutput::Mail { to, mail });
                 }
             }
+        }
+        self.raise_withheld();
+    }
+
+    /// Only shards run rules.
+    fn raise_withheld(&mut self) {
+        for Raised { fields, .. } in std::mem::take(&mut self.planner.withheld().0) {
+            let mail = Mail::Event(verge_rules::Event::DeliveryDropped, fields);
+            self.outputs.push_back(HubOutput::Mail { to: ShardIndex(0), mail });
         }
     }
 

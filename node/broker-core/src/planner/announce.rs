@@ -25,6 +25,7 @@ use verge_warnings::record::{Record, Subject, cover};
 use verge_warnings::{Change, Standing};
 
 use super::retained::PLAIN;
+use super::select::{Kind, Offer};
 use super::{Plan, Planner};
 use crate::debts::{delete_delivery, put_delivery};
 use crate::router::narrow::Whence;
@@ -201,7 +202,13 @@ impl Planner {
             // A session that moves takes each id once.
             let (message, planned) =
                 (Arc::new(Message { id: shared.next_will_id(), ..message }), plan.deliveries.len());
-            self.deliver(self.matches.locals.iter(), &message, now, batch, plan);
+            self.deliver(
+                self.matches.locals.iter(),
+                &Offer::new(&message, &self.matches, Kind::Kept),
+                now,
+                batch,
+                plan,
+            );
             for (_, it) in &plan.deliveries[planned..] {
                 let before = holders.get(it.session, id);
                 let mark = Mark::of(id, record, self.arrives(it)).announcing(first.id, before);

@@ -32,6 +32,7 @@ use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
 use verge_storage::record::RetainedRecord;
 
+use super::select::{Kind, Offer};
 use super::{Plan, Planner};
 use crate::record::{ForwardRecord, message_to_record};
 use crate::retained::RetainedValue;
@@ -88,7 +89,13 @@ impl Planner {
         batch: &mut Batch,
     ) -> Plan {
         self.find_early(message, value.node, Origin::Forwarded(&PLAIN), value.extent);
-        self.plan_matches(&self.matches, message, None, now, batch)
+        let recipients = self.matches.locals.len() + self.matches.remotes.len();
+        let (offer, mut plan) = (
+            Offer::new(message, &self.matches, Kind::Kept),
+            Plan { recipients, ..Plan::default() },
+        );
+        self.deliver(self.matches.locals.iter(), &offer, now, batch, &mut plan);
+        plan
     }
 
     /// The same at a leaf. The sessions in `waiting` get it as the retained message of their SUBSCRIBE, and
@@ -112,10 +119,22 @@ impl Planner {
         if others.extract_if(.., is_arriving).count() > 0 {
             self.forget_early(topic, value);
         }
-        self.deliver(others.iter(), message, now, batch, &mut plan);
+        self.deliver(
+            others.iter(),
+            &Offer::new(message, &self.matches, Kind::Kept),
+            now,
+            batch,
+            &mut plan,
+        );
         new.iter_mut().for_each(|found| found.retain_as_published = true);
         let replayed = value.restatement(&message.topic, message.qos, &self.shared, now.wall);
-        self.deliver(new.iter(), &replayed, now, batch, &mut plan);
+        self.deliver(
+            new.iter(),
+            &Offer::new(&replayed, &self.matches, Kind::Retained),
+            now,
+            batch,
+            &mut plan,
+        );
         plan
     }
 
@@ -148,7 +167,7 @@ impl Planner {
         self.find(message, value.node, Origin::Forwarded(&PLAIN), value.extent, audience);
         let mut plan = Plan::default();
         let due = self.matches.locals.iter().filter(|found| is_due(found.session));
-        self.deliver(due, message, now, batch, &mut plan);
+        self.deliver(due, &Offer::new(message, &self.matches, Kind::Kept), now, batch, &mut plan);
         plan
     }
 

@@ -9,6 +9,7 @@ use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::Batch;
 use verge_warnings::record::Record;
 
+use super::select::{Kind, Offer};
 use super::{MovedMessage, Plan, Planner};
 use crate::late::recent::Kept;
 use crate::leaves::{Onward, Served, Upward};
@@ -109,7 +110,13 @@ impl Planner {
             remote.targets.plain &= remote.node != leaf;
             remote.targets.plain || !remote.targets.groups.is_empty()
         });
-        self.deliver(matches.locals.iter(), message, now, batch, plan);
+        self.deliver(
+            matches.locals.iter(),
+            &Offer::new(message, &matches, Kind::Live),
+            now,
+            batch,
+            plan,
+        );
         let mut queues = shared.work.of_topic(message.topic.as_str());
         queues.retain(|queue| !is_served(queue.share_group.as_str()));
         self.collector.collect((message, &queues), (&shared, now), batch, plan);

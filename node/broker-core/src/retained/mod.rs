@@ -197,9 +197,13 @@ impl Retained {
         let _ = set_in_any_realm(&limits, &mut self.store.write(), topic, value);
     }
 
-    /// Sets the quotas of realms, before any value.
     pub(crate) fn set_quotas(&self, quotas: Arc<[RealmQuota]>) {
-        self.store.write().quotas = quotas;
+        self.store.write().set_quotas(quotas);
+    }
+
+    /// Whether the realm of a message may retain no more.
+    pub(crate) fn exceeds_quota(&self, message: &Message) -> bool {
+        self.store.read().exceeded_quota(message.topic.as_str(), message).is_some()
     }
 
     /// Sets the message of a client that is told whether it is kept. To look first and to

@@ -61,7 +61,7 @@ pub(super) struct Store {
     leaf: Option<NodeKey>,
     /// What its copies take of the whole.
     copies: Usage,
-    pub(super) quotas: Arc<[RealmQuota]>,
+    quotas: Arc<[RealmQuota]>,
     /// Messages by the realm of their publisher, if there are quotas.
     by_realm: BTreeMap<Box<str>, usize>,
 }
@@ -350,6 +350,20 @@ impl Store {
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Messages are counted by realm only while there are quotas.
+    pub(super) fn set_quotas(&mut self, quotas: Arc<[RealmQuota]>) {
+        let was_counting = !std::mem::replace(&mut self.quotas, quotas).is_empty();
+        if was_counting == self.quotas.is_empty() {
+            let mut by_realm = BTreeMap::<Box<str>, usize>::new();
+            self.slots.for_each(|_, slot| {
+                if let Some(realm) = self.realm_of(slot.value.message.as_deref()) {
+                    *by_realm.entry(realm.into()).or_default() += 1;
+                }
+            });
+            self.by_realm = by_realm;
+        }
     }
 
     /// The quota of a message's realm, if the message would exceed it.

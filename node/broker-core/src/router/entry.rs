@@ -3,16 +3,18 @@
 use std::sync::Arc;
 
 use smallvec::SmallVec;
-use verge_model::{ClientId, NodeKey};
+use verge_model::NodeKey;
 use verge_mqtt_proto::session::StreamTag;
 
+use super::collect::{add_remotes, collect_all, collect_list, collect_near};
 use super::matches::{Matches, Origin, Sources};
-use super::narrow::{AllNarrowed, Narrow, Narrowed};
+use super::narrow::{AllNarrowed, Narrow};
 use super::parts::FilterParts;
 use super::shared::{Ask, Chosen, Group};
 use super::strategy::SharedSettings;
 use super::subscribers::{Subscribers, Who, who};
 use super::{SessionNo, Subscriber};
+use crate::selection::Selection;
 
 /// Who wants a filter, under each of its prefixes.
 #[derive(Debug, Default)]
@@ -73,6 +75,13 @@ impl Entry {
             Self::Nobody | Self::One(_) | Self::Remote(_) | Self::Many(_) => {
                 self.many_mut().subscribe(parts, subscriber, settings)
             }
+        }
+    }
+
+    /// A subscriber outside groups wants only some messages.
+    pub(super) fn select(&mut self, parts: &FilterParts<'_>, of: Who, selection: Arc<Selection>) {
+        if let Some(list) = self.many_mut().list_mut(parts) {
+            list.select(of, selection);
         }
     }
 
@@ -161,7 +170,7 @@ impl Entry {
                     Origin::Leaving(_) => false,
                 };
                 let list = if wanted { std::slice::from_ref(known) } else { &[] };
-                Sources { lists: collect_list(list, ask.publisher, out), groups: 0 }
+                Sources { lists: collect_list(list, None, ask.publisher, out), groups: 0 }
             }
             Self::Remote(_) => {
                 add_remotes(self.remotes(), origin, ask, out);
@@ -228,7 +237,7 @@ impl Entry {
             return;
         }
         match (many.plain.as_slice(), many.remotes.as_slice()) {
-            ([last], []) => *self = Self::One(last.clone()),
+            ([last], []) if many.plain.selections().is_none() => *self = Self::One(last.clone()),
             ([], [last]) => *self = Self::Remote(*last),
             _ => {}
         }
@@ -372,8 +381,8 @@ impl Many {
         let mut sources = Sources::default();
         match origin {
             Origin::Here | Origin::Node => {
-                sources.lists += collect_list(self.plain.as_slice(), publisher, out);
-                sources.lists += collect_list(self.local.as_slice(), publisher, out);
+                sources.lists += collect_all(&self.plain, publisher, out);
+                sources.lists += collect_all(&self.local, publisher, out);
                 add_remotes(&self.remotes, origin, ask, out);
                 sources.lists += self.collect_narrowed(origin, ask, out);
                 for group in
@@ -405,7 +414,7 @@ impl Many {
             Origin::Forwarded(targets) | Origin::Leaving(targets) | Origin::Entering(targets) => {
                 if targets.plain {
                     if ask.whom.members {
-                        sources.lists += collect_list(self.plain.as_slice(), publisher, out);
+                        sources.lists += collect_all(&self.plain, publisher, out);
                     }
                     add_remotes(&self.remotes, origin, ask, out);
                     sources.lists += self.collect_narrowed(origin, ask, out);
@@ -448,7 +457,7 @@ impl Many {
                     out.encircled.extend(&narrowed.remotes);
                 }
                 if ask.whom.members {
-                    lists += collect_list(narrowed.subscribers.as_slice(), ask.publisher, out);
+                    lists += collect_all(&narrowed.subscribers, ask.publisher, out);
                 }
                 add_remotes(&narrowed.remotes, origin, ask, out);
             }
@@ -523,57 +532,6 @@ impl Many {
             && self.groups[place].is_empty()
         {
             self.groups.remove(place);
-        }
-    }
-}
-
-/// Adds a list's subscribers but for a publisher that asked to be left out [MQTT-3.8.3-3]; 1 if
-/// there was any.
-fn collect_list(list: &[Subscriber], publisher: &ClientId, out: &mut Matches) -> usize {
-    let before = out.locals.len();
-    for subscriber in list {
-        out.varies |= subscriber.options.no_local;
-        let is_own = subscriber.options.no_local && subscriber.client.as_deref() == Some(publisher);
-        if !is_own && out.audience.includes(subscriber) {
-            out.add_local(subscriber);
-        }
-    }
-    usize::from(out.locals.len() > before)
-}
-
-/// Adds the `$near` subscribers that are near enough, and the nodes where some may be.
-fn collect_near(
-    near: &Narrowed,
-    metres: u32,
-    origin: Origin<'_>,
-    ask: &Ask<'_>,
-    out: &mut Matches,
-) -> usize {
-    let Some((area, places)) = ask.whence.near(metres) else { return 0 };
-    for node in near.remotes.iter().filter(|node| places.has_clients_in(**node, area)) {
-        out.encircled.push(*node);
-        add_remotes(&[*node], origin, ask, out);
-    }
-    let members = near.subscribers.as_slice().iter().filter(|_| ask.whom.members);
-    let inside =
-        members.filter(|it| places.of_follower(it.session).is_some_and(|at| area.holds(at)));
-    let lists = inside.map(|it| collect_list(std::slice::from_ref(it), ask.publisher, out));
-    lists.max().unwrap_or(0)
-}
-
-/// Adds the nodes and regions that a message of `origin` is sent to for their subscribers.
-fn add_remotes(remotes: &[NodeKey], origin: Origin<'_>, ask: &Ask<'_>, out: &mut Matches) {
-    let (nodes, regions) = match origin {
-        Origin::Here => (true, true),
-        Origin::Leaving(targets) => (false, targets.plain),
-        Origin::Entering(targets) => (targets.plain, false),
-        Origin::Node | Origin::Forwarded(_) => return,
-    };
-    for node in remotes {
-        let is_region = ask.nodes.is_region(*node);
-        let wanted = if is_region { regions } else { nodes };
-        if wanted {
-            out.add_remote(*node, is_region);
         }
     }
 }

@@ -11,6 +11,7 @@ use verge_mqtt_proto::{QoS, RetainHandling, TopicFilter};
 use super::Subscriber;
 use super::group_turns::GroupTurns;
 use crate::pressure::Pressure;
+use crate::selection::Selection;
 use crate::shard::api::{SessionNo, ShardIndex};
 
 /// Where a message came to this node.
@@ -94,6 +95,15 @@ pub struct Match {
     pub share: Option<Arc<TopicFilter>>,
 }
 
+/// A subscription that matched, and wants only some messages. [`Matches::locals`] has its session as if it wanted all.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Selecting {
+    pub(crate) found: Match,
+    pub(crate) selection: Arc<Selection>,
+    /// What that stream's other subscriptions want in any case. Only the first of a stream has it.
+    pub(crate) beside: Option<Match>,
+}
+
 /// Another node that gets the message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteMatch {
@@ -112,6 +122,8 @@ pub struct Matches {
     pub locals: Vec<Match>,
     /// Other nodes, each once, sorted.
     pub remotes: SmallVec<[RemoteMatch; 4]>,
+    /// By session and stream.
+    pub(crate) selecting: Vec<Selecting>,
     /// Groups whose members take turns; who is next stands behind the others in `locals`.
     turns: Vec<GroupTurns>,
     /// How many of `locals` are not of these groups.
@@ -137,6 +149,7 @@ impl Matches {
     pub fn clear(&mut self) {
         self.locals.clear();
         self.remotes.clear();
+        self.selecting.clear();
         self.turns.clear();
         self.plain = 0;
         self.groups_unserved = 0;
@@ -154,6 +167,32 @@ impl Matches {
     /// Adds a subscription that matched.
     pub(super) fn add_local(&mut self, subscriber: &Subscriber) {
         self.locals.push(Match::of(subscriber));
+    }
+
+    pub(super) fn add_selecting(&mut self, subscriber: &Subscriber, selection: &Arc<Selection>) {
+        let (found, selection) = (Match::of(subscriber), Arc::clone(selection));
+        self.selecting.push(Selecting { found, selection, beside: None });
+    }
+
+    #[cold]
+    fn merge_selecting(&mut self) {
+        let stream = |found: &Match| (found.session, found.tag, found.share.is_some());
+        self.locals.sort_by_key(stream);
+        self.selecting.sort_by_key(|one| stream(&one.found));
+        let plain = self.locals.len();
+        for of_stream in
+            self.selecting.chunk_by_mut(|one, next| stream(&one.found) == stream(&next.found))
+        {
+            let mut merged = of_stream[0].found.clone();
+            of_stream[1..].iter().for_each(|one| merged.absorb(&one.found));
+            match self.locals[..plain].binary_search_by_key(&stream(&merged), stream) {
+                Ok(at) => {
+                    of_stream[0].beside = Some(self.locals[at].clone());
+                    self.locals[at].absorb(&merged);
+                }
+                Err(_) => self.locals.push(merged),
+            }
+        }
     }
 
     /// Adds a group whose members take turns.
@@ -216,6 +255,9 @@ impl Matches {
                 same
             });
         }
+        if !self.selecting.is_empty() {
+            self.merge_selecting();
+        }
         self.plain = self.locals.len();
         if self.remotes.len() > 1 {
             self.remotes.sort_by_key(|found| found.node);
@@ -267,7 +309,7 @@ impl Match {
         }
     }
 
-    fn absorb(&mut self, other: &Self) {
+    pub(crate) fn absorb(&mut self, other: &Self) {
         self.qos = self.qos.max(other.qos);
         self.durable |= other.durable;
         self.retain_as_published |= other.retain_as_published;

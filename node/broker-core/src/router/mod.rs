@@ -25,6 +25,7 @@
 //! - `$near/<metres>/<filter>`, alone: only messages published that near to the subscriber. The
 //!   route does not change as the subscriber moves: senders go by the position of its node.
 
+mod collect;
 pub mod entry;
 pub mod exact;
 pub mod group_turns;
@@ -60,11 +61,12 @@ use verge_mqtt_proto::session::{StreamTag, Subscription};
 use crate::full_routes::Marker;
 use crate::pressure::Pressure;
 use crate::refusals::Tried;
+use crate::selection::Selection;
 use crate::shard::api::{SessionNo, ShardIndex};
 
 use self::entry::Entry;
-pub(crate) use self::matches::Audience;
 use self::matches::Sources;
+pub(crate) use self::matches::{Audience, Selecting};
 pub use self::matches::{ForwardTargets, Match, Matches, Origin, RemoteMatch};
 use self::narrow::Whence;
 use self::parts::FilterParts;
@@ -177,10 +179,23 @@ impl Router {
 
     /// Adds a subscription, or replaces its options.
     pub fn subscribe(&self, filter: &TopicFilter, subscriber: Subscriber) -> SubscribeOutcome {
-        let parts = FilterParts::of(filter.as_str());
+        self.subscribe_selecting(filter, subscriber, None)
+    }
+
+    /// The same for one that may want only some messages.
+    pub(crate) fn subscribe_selecting(
+        &self,
+        filter: &TopicFilter,
+        subscriber: Subscriber,
+        selection: Option<Arc<Selection>>,
+    ) -> SubscribeOutcome {
+        let (parts, who) = (FilterParts::of(filter.as_str()), (subscriber.session, subscriber.tag));
         let mut table = self.table.write();
         let entry = table.entry_or_insert(&parts, || filter.shared_text());
         let change = entry.subscribe(&parts, subscriber, &self.settings);
+        if let Some(selection) = selection {
+            entry.select(&parts, who, selection);
+        }
         table.subscriptions += usize::from(!change.existed);
         self.changed();
         SubscribeOutcome {
@@ -231,12 +246,26 @@ impl Router {
         from: StreamTag,
         subscriber: Subscriber,
     ) -> Option<TopicFilter> {
+        self.retag_selecting(filter, from, subscriber, None)
+    }
+
+    /// The same for one that may want only some messages.
+    pub(crate) fn retag_selecting(
+        &self,
+        filter: &TopicFilter,
+        from: StreamTag,
+        subscriber: Subscriber,
+        selection: Option<Arc<Selection>>,
+    ) -> Option<TopicFilter> {
         let parts = FilterParts::of(filter.as_str());
-        let session = subscriber.session;
+        let (session, to) = (subscriber.session, subscriber.tag);
         let mut table = self.table.write();
         let entry = table.entry_or_insert(&parts, || filter.shared_text());
         let added = entry.subscribe(&parts, subscriber, &self.settings);
         let removed = entry.unsubscribe(&parts, (session, from));
+        if let Some(selection) = selection {
+            entry.select(&parts, (session, to), selection);
+        }
         table.subscriptions += usize::from(!added.existed);
         table.subscriptions -= usize::from(removed.existed);
         self.changed();

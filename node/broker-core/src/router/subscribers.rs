@@ -1,10 +1,13 @@
 //! The subscribers of one filter, or the members of one group.
 
+use std::sync::Arc;
+
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use verge_mqtt_proto::session::StreamTag;
 
 use super::Subscriber;
+use crate::selection::Selection;
 use crate::shard::api::SessionNo;
 
 /// Whose a subscription is: a stream of a session's client.
@@ -20,12 +23,17 @@ pub struct Subscribers {
     list: SmallVec<[Subscriber; 1]>,
     /// Where each stands in `list`; there iff the list is, or once was, long.
     places: Option<Box<FxHashMap<Who, u32>>>,
+    /// Those that want only some messages.
+    selections: Option<Box<Selections>>,
 }
+
+pub(super) type Selections = FxHashMap<Who, Arc<Selection>>;
 
 impl Subscribers {
     /// Adds a subscriber; true if it was in the list and has been replaced.
     pub fn insert(&mut self, subscriber: Subscriber) -> bool {
         if let Some(place) = self.place(who(&subscriber)) {
+            self.unselect(who(&subscriber));
             self.list[place] = subscriber;
             return true;
         }
@@ -45,6 +53,7 @@ impl Subscribers {
     pub fn remove(&mut self, of: Who) -> bool {
         let Some(place) = self.place(of) else { return false };
         self.list.swap_remove(place);
+        self.unselect(of);
         if let Some(places) = &mut self.places {
             places.remove(&of);
             if let Some(moved) = self.list.get(place) {
@@ -79,6 +88,21 @@ impl Subscribers {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
+    }
+
+    /// A subscriber wants only some messages, until it is replaced or removed.
+    pub(super) fn select(&mut self, of: Who, selection: Arc<Selection>) {
+        if self.place(of).is_some() {
+            self.selections.get_or_insert_default().insert(of, selection);
+        }
+    }
+
+    pub(super) fn selections(&self) -> Option<&Selections> {
+        self.selections.as_deref()
+    }
+
+    fn unselect(&mut self, of: Who) {
+        self.selections.take_if(|all| all.remove(&of).is_some() && all.is_empty());
     }
 
     fn place(&self, of: Who) -> Option<usize> {

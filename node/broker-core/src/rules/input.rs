@@ -6,6 +6,7 @@ use verge_model::internal::RULE_PRINCIPAL;
 use verge_model::{ClientId, ClientKey, Principal, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{OwnedPublishProperties, QoS};
+use verge_rules::event::AnyEvent;
 use verge_rules::{Event, Input, Map, Value};
 use verge_v2x::Verdict;
 
@@ -93,14 +94,20 @@ pub(crate) struct Events(pub(crate) Vec<Raised>);
 
 #[derive(Debug)]
 pub(crate) struct Raised {
-    pub(crate) event: Event,
+    pub(crate) event: AnyEvent,
     pub(crate) fields: Map,
     /// The [author](ClientKey::author) of its client, if that is admitted.
     pub(crate) author: Option<ClientId>,
 }
 
 impl Events {
-    pub(crate) fn push(&mut self, event: Event, fields: Map, author: Option<ClientId>) {
+    pub(crate) fn push(
+        &mut self,
+        event: impl Into<AnyEvent>,
+        fields: Map,
+        author: Option<ClientId>,
+    ) {
+        let event = event.into();
         match self.0.len() {
             ..EVENTS_MAX => self.0.push(Raised { event, fields, author }),
             _ => {

@@ -43,6 +43,8 @@ pub(crate) struct Outcome {
     pub(crate) stored: bool,
     /// The strictest promise of the topics of those messages.
     pub(crate) promise: Option<Promise>,
+    /// How many actions they have carried out.
+    pub(crate) actions: u64,
 }
 
 /// The work of rules for one input.
@@ -171,7 +173,7 @@ impl<'a> Run<'a> {
         }
         // A client that is not admitted has no principal, whatever its ClientId holds.
         self.author = author.map_or_else(|| client_id.replace('\0', ""), |it| it.to_string());
-        for rule in self.active.rules.for_event(event) {
+        for rule in self.active.rules.for_any_event(event) {
             self.apply(rule, rule.plan(&fields, now));
         }
         let fields = Value::from(fields);
@@ -324,6 +326,7 @@ impl<'a> Run<'a> {
             } else {
                 self.carry_out(Origin::Rule, &rule.spec().id, effect, undefined)
             };
+            self.outcome.actions += u64::from(outcome.is_ok());
             rule.note_action(outcome, self.now.wall.0);
         }
         self.chain.pop();

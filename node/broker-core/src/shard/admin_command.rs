@@ -86,4 +86,7 @@ fn configure(shard: &mut Shard, config: ShardConfig, now: Now) {
     for no in shard.holds.full.keys().chain(&shard.holds.half_full).copied().collect::<Vec<_>>() {
         shard.note_room(no);
     }
+    if shard.shared.subscribers.has_rates() {
+        crate::shard::delivery::pacing::review_all(shard, now);
+    }
 }

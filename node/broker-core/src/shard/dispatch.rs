@@ -7,13 +7,11 @@
 //! | [`Timer`] | the clock | [`Shard::handle_timeout`] |
 //! | [`Job`] | work left from earlier turns | [`Shard::handle_more`] |
 //! | [`Effect`] | the storage writer's result for a batch | `effect_durable`, `effect_failed` |
-//! | [`HandoverFrame`] | another node | `handle_handover` |
+//! | a handover frame | another node | `handover/frames.rs` |
 //!
 //! Each is one exhaustive `match`. Start here to find the code that handles an input.
 
-use verge_broker_types::row_marks::Author;
-use verge_mesh_proto::handover::{Body, HandoverFrame, Refusal};
-use verge_model::{Claim, Millis, NodeKey, Now};
+use verge_model::{Millis, Now};
 use verge_mqtt_proto::packet::ping::PINGRESP;
 use verge_mqtt_proto::session::Stored;
 use verge_mqtt_proto::{AckKind, Event, ReasonCode};
@@ -22,17 +20,15 @@ use verge_storage::StoreError;
 use crate::admission::Origin;
 use crate::mail::ToShard;
 use crate::pressure::Slow;
-use crate::rules::order::Move;
+use crate::shard::access::{metering, quota, realm_rate};
 use crate::shard::api::{Command, HubMail, Mail, Output, SessionNo, Ticket};
 use crate::shard::connection::streams::api::Via;
-use crate::shard::handover::pull_window::Answer;
 use crate::shard::publish::delayed::Delayed;
 use crate::shard::publish::fanout::Asker;
 use crate::shard::publish::{early, set_options, unrouted};
 use crate::shard::replication::sender::{CopyMail, CopySaid};
 use crate::shard::replication::wills::WillMail;
 use crate::shard::session::takeover::Taker;
-use crate::shard::subscribe::nearby;
 use crate::shard::turn::Effect;
 use crate::shard::turn::timers::Timer;
 use crate::shard::workers::{self, membership, tell_hub};
@@ -103,6 +99,10 @@ impl Shard {
             }
             ToShard::CountMovedSubscriptions(reply) => {
                 reply(self.sealed.subscriptions(|no| self.sessions.get(&no)))
+            }
+            ToShard::AddUsage(done) => {
+                metering::add_all_traffic(self, now);
+                done(now.mono);
             }
             ToShard::RoutesKnown => unrouted::begin(self),
             ToShard::ReleaseQos0 => unrouted::release_qos0(self, now),
@@ -274,7 +274,10 @@ impl Shard {
                 Timer::Unrouted => unrouted::begin(self),
                 Timer::Restate => self.restate_timeout(now),
                 Timer::Workers => workers::send::handle_timeout(self, is_late, now),
-                Timer::Tenants => self.tenants_timeout(now),
+                Timer::Tenants => quota::handle_timeout(self, now),
+                Timer::Usage => metering::handle_timeout(self, now),
+                Timer::Throttle(conn) => realm_rate::resume(self, conn, now),
+                Timer::Paced(conn) => super::delivery::pacing::resume(self, conn, now),
                 Timer::Waiting => self.waiting_timeout(now),
             }
         }
@@ -528,82 +531,6 @@ impl Shard {
             Effect::Handover { .. } | Effect::Header { .. } | Effect::Claimed { .. } => {
                 tracing::warn!(%error, "a handover step was not stored; retrying");
             }
-        }
-    }
-
-    /// A handover frame from another node, or from this one.
-    pub(in crate::shard) fn handle_handover(&mut self, from: NodeKey, bytes: &[u8], now: Now) {
-        let frame = match HandoverFrame::decode(bytes) {
-            Ok(frame) => frame,
-            Err(error) => {
-                self.shared.counters.bad_frame(1);
-                return tracing::warn!(peer = %from, %error, "a handover frame was not understood");
-            }
-        };
-        tracing::trace!(peer = %from, ?frame, "handover");
-        if self.settle_intent(from, (&frame, bytes), now) {
-            return;
-        }
-        let HandoverFrame { client, fragment, claim, body } = frame;
-        let answered = Answer::of(&body).map(|answer| (answer, client.clone()));
-        match body {
-            Body::Takeover if self.is_served_under(&client, fragment) => {
-                self.take_when_heard(&client, Taker::Claim { from, fragment, claim }, now);
-            }
-            Body::Takeover => self.handle_takeover(from, &client, fragment, claim, now),
-            Body::Pull { after } => {
-                let body = Body::Pull { after };
-                let frame = HandoverFrame { client, fragment, claim, body };
-                super::handover::left_groups::withdraw(self, &frame, bytes);
-                self.handle_pull(from, frame, after, now);
-            }
-            Body::Routed { head, patient } => {
-                self.handle_routed(&client, fragment, claim, (head, patient), now);
-            }
-            Body::Drained => self.handle_drained(&client, fragment, claim, now),
-            Body::Copy { wants, taken } => {
-                let frame = HandoverFrame { client, fragment, claim, body: Body::Takeover };
-                self.handle_copy_asked(from, frame, (wants, taken), now);
-            }
-            Body::Copied { taken } => self.copy_found(from, &client, (fragment, claim), taken),
-            Body::Sealed(header) => {
-                self.learn_gathered(&client, (header.fragment, claim), now);
-                if let Some(session) =
-                    self.open_of(&client).and_then(|no| self.sessions.get_mut(&no))
-                    && let Some(tails) = session.note_trailer(header.fragment, bytes)
-                {
-                    let left = Move { author: Author::of(&client.author()), from };
-                    tails.follow(left, &self.shared, &mut self.turn.batch, now);
-                }
-                // The giver names the log it has, whatever was asked for.
-                self.import(&client, header.fragment, claim, now, |import| {
-                    import.handle_sealed(header)
-                });
-                self.import_marks(&client, bytes, now);
-            }
-            Body::Refused(refusal)
-                if self.log_refused(&client, (fragment, claim), refusal, now) => {}
-            // Who refuses to claim has no claim to name.
-            Body::Refused(_) if claim == Claim::default() => {
-                self.offer_refused(from, &client, now);
-            }
-            Body::Offer(offer) => self.handle_offer(from, client, fragment, offer, now),
-            Body::Refused(refusal) => {
-                if let Some(no) = self.open_of(&client).filter(|_| refusal == Refusal::Lost) {
-                    nearby::note_gap(no, &self.shared, &mut self.timers, now);
-                }
-                self.handle_refused(&client, (fragment, claim), refusal, now);
-            }
-            Body::Entries { after, entries, more, closed, closing } => {
-                let closed = self.may_close_import(&client, fragment, closing) && closed;
-                self.import(&client, fragment, claim, now, |import| {
-                    import.handle_entries(after, entries, more, closed, now.mono)
-                });
-            }
-            Body::Nudge => self.handle_nudge(from, &client, fragment, claim, now),
-        }
-        if let Some((answer, client)) = answered {
-            self.answered(answer, client, fragment, now);
         }
     }
 }

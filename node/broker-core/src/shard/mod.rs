@@ -191,7 +191,7 @@ pub struct Shard {
     // Owned by `access`.
     /// The policy, questions for back ends, and connections to review.
     authz: Authorizer,
-    /// Sessions that count towards the quota of a realm.
+    /// Sessions that count towards the quota and the usage of a realm.
     tenants: Tenants,
 
     // Owned by `publish`.
@@ -315,7 +315,7 @@ impl Shard {
         Self {
             planner: Planner::of_shard(&config, &shared),
             authz: Authorizer::new(&shared, config.index),
-            tenants: Tenants::new(&shared),
+            tenants: Tenants::default(),
             frames: Frames::default(),
             authors: Authors::default(),
             spare: Spare::default(),
@@ -388,7 +388,11 @@ impl Shard {
     /// A transport was accepted.
     pub fn handle_open(&mut self, conn: ConnId, info: ConnectionInfo, now: Now) {
         let listener = self.listeners.of(&info, &self.config);
-        self.conns.insert(Box::new(Conn::new(conn, info, listener, now)));
+        let mut state = Box::new(Conn::new(conn, info, listener, now));
+        if let Some(traffic) = access::metering::traffic(self) {
+            state.guard.get_or_insert_default().traffic = Some(traffic);
+        }
+        self.conns.insert(state);
         self.spare.share_among(self.conns.len());
         self.arm_connection(conn, now);
     }
@@ -441,7 +445,10 @@ impl Shard {
         while let Some(frame) = self.turn.loopback.pop_front() {
             self.handle_handover(self.config.node, &frame, now);
         }
-        if !self.tally.events.0.is_empty() {
+        if self.tenants.needs_review(&self.shared) {
+            access::quota::review(self, now);
+        }
+        if !(self.tally.events.0.is_empty() && self.planner.withheld().0.is_empty()) {
             self.run_event_rules(now);
         }
         if !self.planner.collector.collected.is_empty() {

@@ -4,6 +4,7 @@ import { svg } from '../dom.js';
 
 const PATHS = {
   ban: 'M12 3a9 9 0 100 18 9 9 0 000-18zM5.7 5.7l12.6 12.6',
+  bars: 'M5 20v-7M12 20V4M19 20V9',
   bell: 'M4 17l2-3v-4a6 6 0 0112 0v4l2 3zM10 20.5h4',
   book: 'M5 4h14v17H5zM9 9h6M9 13h6M9 17h3',
   bookmark: 'M6 4h12v17l-6-4-6 4z',

@@ -5,7 +5,6 @@
 //! buffer.
 
 use bytes::{BufMut, BytesMut};
-use memchr::memchr;
 use verge_model::limits::MQTT_STRING_BYTES_MAX;
 
 use super::error::DecodeError;
@@ -99,19 +98,19 @@ impl<'a> Reader<'a> {
     pub(crate) fn string(&mut self, field: &'static str) -> Result<&'a str, DecodeError> {
         let bytes = self.binary(field)?;
         let text = str::from_utf8(bytes).map_err(|_| DecodeError::StringNotUtf8)?;
-        if memchr(0, bytes).is_some() {
+        if has_any(bytes, [0]) {
             return Err(DecodeError::StringHasNull);
         }
         Ok(text)
     }
 
     /// As [`string`](Self::string), with whether it holds no wildcard.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn topic(&mut self, field: &'static str) -> Result<(&'a str, bool), DecodeError> {
         let bytes = self.binary(field)?;
         let text = str::from_utf8(bytes).map_err(|_| DecodeError::StringNotUtf8)?;
         let is_plain = is_plain(bytes);
-        if !is_plain && memchr(0, bytes).is_some() {
+        if !is_plain && bytes.contains(&0) {
             return Err(DecodeError::StringHasNull);
         }
         Ok((text, is_plain))
@@ -122,22 +121,29 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether there is no U+0000, `+` or `#`, eight bytes at a time: topics are short.
+/// Whether there is no U+0000, `+` or `#`.
+#[inline]
 fn is_plain(bytes: &[u8]) -> bool {
+    !has_any(bytes, [0, b'+', b'#'])
+}
+
+/// Looks at eight bytes at a time: strings are short, and `memchr` takes longer to begin.
+#[inline]
+pub(crate) fn has_any<const N: usize>(bytes: &[u8], wanted: [u8; N]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     const HIGH: u64 = ONES << 7;
     // Not 0 exactly if some byte of `word` is 0.
     let zero = |word: u64| word.wrapping_sub(ONES) & !word & HIGH;
     let special = |word: u64| {
-        zero(word) | zero(word ^ (ONES * b'+' as u64)) | zero(word ^ (ONES * b'#' as u64))
+        wanted.iter().fold(0, |found, byte| found | zero(word ^ (ONES * u64::from(*byte))))
     };
     let Some(last) = bytes.last_chunk() else {
-        return bytes.iter().all(|byte| !matches!(byte, 0 | b'+' | b'#'));
+        return bytes.iter().any(|byte| wanted.iter().any(|wanted| wanted == byte));
     };
     // The last eight are looked at whole, some of them a second time.
     let (words, _) = bytes.as_chunks();
     let found = words.iter().fold(0, |found, word| found | special(u64::from_ne_bytes(*word)));
-    found | special(u64::from_ne_bytes(*last)) == 0
+    found | special(u64::from_ne_bytes(*last)) != 0
 }
 
 /// Where a packet is written to.

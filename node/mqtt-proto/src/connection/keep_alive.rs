@@ -1,7 +1,5 @@
 //! Keep Alive (3.1.2.10): the longest time a client may stay silent.
 
-use std::time::Duration;
-
 use verge_model::Millis;
 
 /// Watches for silence.
@@ -25,9 +23,10 @@ impl KeepAlive {
     }
 
     /// When patience ends: after one and a half times the Keep Alive.
+    #[inline]
     pub(crate) fn deadline(&self) -> Option<Millis> {
-        let patience = Duration::from_millis(u64::from(self.secs) * 1_500);
-        (self.secs != 0).then(|| self.heard_at + patience)
+        let patience_millis = u64::from(self.secs) * 1_500;
+        (self.secs != 0).then(|| Millis(self.heard_at.0.saturating_add(patience_millis)))
     }
 }
 

@@ -267,6 +267,7 @@ impl Encode for Publish<'_> {
         encode(self, version, out)
     }
 
+    #[inline]
     fn encode_within(
         &self,
         version: ProtocolVersion,

@@ -5,13 +5,14 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
-use memchr::{memchr, memchr2, memchr2_iter};
+use memchr::{memchr2, memchr2_iter};
 use serde::{Deserialize, Serialize};
 use verge_model::limits::MQTT_STRING_BYTES_MAX;
 
 use super::level::{self, FilterLevel, Levels};
 use super::share::Share;
 use super::{TOPIC_LEVELS_MAX, TopicError};
+use crate::codec::string::has_any;
 
 /// A valid Topic Filter, shared or not; cheap to clone.
 ///
@@ -96,11 +97,11 @@ fn check(text: &str, levels_max: usize) -> Result<(), TopicError> {
     if text.len() > MQTT_STRING_BYTES_MAX {
         return Err(TopicError::TooLong);
     }
-    if memchr(0, text.as_bytes()).is_some() {
+    if has_any(text.as_bytes(), [0]) {
         return Err(TopicError::Null);
     }
     let pattern = Share::parse(text)?.map_or(text, |share| share.filter);
-    if level::count(pattern) > levels_max {
+    if pattern.len() >= levels_max && level::count(pattern) > levels_max {
         return Err(TopicError::TooManyLevels { limit: levels_max });
     }
     if are_wildcards_placed(pattern) { Ok(()) } else { check_wildcards(pattern) }

@@ -196,7 +196,10 @@ impl Parser<'_> {
         match TopicFilter::parse(&filter) {
             Err(error) => return refuse(&error.to_string()),
             Ok(parsed) if parsed.share().is_some() => return refuse("a rule is in no group"),
-            Ok(_) if Event::is_topic(&filter) && Event::matching(&filter).next().is_none() => {
+            Ok(_)
+                if Event::is_topic(&filter)
+                    && crate::event::AnyEvent::matching(&filter).next().is_none() =>
+            {
                 return refuse("no such event");
             }
             Ok(_) if is_other_source => return refuse("expected $bridges/mqtt:NAME"),

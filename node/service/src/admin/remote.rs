@@ -50,7 +50,8 @@ const SERVING_MAX: usize = 16;
 const QUERY_PATH: &str = "/api/v1/query";
 
 /// The lists that other nodes may read, below `/api/v1/`.
-const READS: [&str; 27] = [
+const READS: [&str; 28] = [
+    "usage",
     "alarm-history",
     "drain",
     "sites",

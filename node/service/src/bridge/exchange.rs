@@ -20,6 +20,7 @@ use verge_runtime::clock::{instant, wall};
 
 use super::mapping::{MappingError, Outgoing};
 use super::protocol::{Event, Fault, Protocol, WINDOW};
+use super::repeats::{Repeats, name_command};
 use super::{Bridge, REJECTIONS, TIMEOUT};
 
 /// The longest pause between attempts to connect.
@@ -36,6 +37,9 @@ const AHEAD_MAX: u64 = 65_536;
 
 /// How long the host of a silent broker has to accept a connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Stands for every [repeat](Repeats) in flight, in place of a row.
+const REPEAT: u64 = u64::MAX;
 
 type Opening = Pin<Box<dyn Future<Output = Result<Box<dyn Transport>, String>> + Send>>;
 
@@ -85,6 +89,10 @@ pub struct Exchange {
     /// The broker has fallen silent with rows in flight. If it is only stalled, it will publish
     /// them, and must not do so after another has published later ones.
     is_in_doubt: bool,
+    /// The name of a source that can name its commands, which takes MQTT 5.0.
+    source: Option<String>,
+    /// Only such a source with several nodes has them.
+    repeats: Option<Repeats>,
     /// Connections in a row that the broker did not accept, or that ended early.
     failures: u32,
     /// Whether the next CONNECT has the bridge flag.
@@ -127,7 +135,9 @@ impl Exchange {
     #[must_use]
     pub fn of_source(bridge: Arc<Bridge>, name: &str) -> Self {
         let options = bridge.options(name);
-        Self::new(bridge, options, false)
+        let source = options.version.is_v5().then(|| name.to_owned());
+        let repeats = (source.is_some() && !bridge.fallbacks.is_empty()).then(Repeats::default);
+        Self { source, repeats, ..Self::new(bridge, options, false) }
     }
 
     fn new(bridge: Arc<Bridge>, options: SessionOptions, is_pipelined: bool) -> Self {
@@ -148,6 +158,8 @@ impl Exchange {
             closed: 0,
             attempt_at: Millis(0),
             is_in_doubt: false,
+            source: None,
+            repeats: None,
             failures: 0,
             is_flagged: true,
             refusal: None,
@@ -192,15 +204,18 @@ impl Exchange {
         row: &Value,
         made_at: UnixMillis,
     ) -> Result<bool, MappingError> {
-        let outgoing = self.bridge.mapping.outward(row, made_at)?;
-        let key = self.topics.hash_one(&outgoing.0.topic);
+        let mut outgoing = self.bridge.mapping.outward(row, made_at)?;
+        if let Some(source) = &self.source {
+            name_command(source, &mut outgoing.message, row);
+        }
+        let key = self.topics.hash_one(&outgoing.message.topic);
         if self.reading != Reading::Ahead {
             self.last = id;
         } else if !self.lanes.takes_ahead(key) {
             return Ok(false);
         }
         self.lanes.push(id, key);
-        self.bytes += outgoing.0.payload.len();
+        self.bytes += outgoing.message.payload.len();
         self.rows.insert(id, outgoing);
         Ok(true)
     }
@@ -220,7 +235,10 @@ impl Exchange {
         let now = self.now();
         let (mut rows, mut is_idle) = (Vec::new(), false);
         if let State::Open(link) = &self.state {
-            rows.extend(link.protocol.in_flight());
+            rows.extend(link.protocol.in_flight().filter(|row| *row != REPEAT));
+            if let Some(repeats) = self.repeats.as_mut().filter(|_| link.protocol.is_accepted()) {
+                repeats.note_heard(link.active_at);
+            }
             is_idle = link.protocol.is_accepted() && !self.has_work();
             if now.since(link.opened_at) > RECONNECT_MAX && link.protocol.is_accepted() {
                 self.failures = 0;
@@ -238,6 +256,9 @@ impl Exchange {
             self.failures.saturating_add(1),
             self.closed.wrapping_add(usize::from(!self.is_in_doubt)),
         );
+        if let Some(repeats) = self.repeats.as_mut().filter(|_| !self.is_in_doubt) {
+            repeats.change_node();
+        }
         self.state = State::Closed(now + pause_after(self.failures).min(RECONNECT_MAX));
         self.reports.extend((!is_idle).then_some(Report::Failing(cause)));
     }
@@ -254,6 +275,7 @@ impl Exchange {
 
     fn has_work(&self) -> bool {
         !(self.rows.is_empty() && self.filters.is_empty())
+            || self.repeats.as_ref().is_some_and(Repeats::is_any_due)
     }
 
     async fn step(&mut self) -> Result<(), String> {
@@ -333,7 +355,10 @@ impl Exchange {
         let first = self.rows.values().next().filter(|_| !self.lanes.is_held_up());
         if let State::Open(link) = &mut self.state
             && link.protocol.is_accepted()
-            && self.subscribes_after.take_if(|at| first.is_none_or(|row| row.1 > *at)).is_some()
+            && self
+                .subscribes_after
+                .take_if(|at| first.is_none_or(|row| row.made_at > *at))
+                .is_some()
         {
             link.protocol.subscribe(&self.filters, &self.removed)?;
         }
@@ -342,6 +367,15 @@ impl Exchange {
 
     fn send_rows(&mut self) {
         let (now, wall) = (self.now(), wall());
+        while let State::Open(link) = &mut self.state
+            && link.has_room()
+            && let Some(message) = self.repeats.as_mut().and_then(|repeats| repeats.poll(now, wall))
+        {
+            if !link.awaits_answer() {
+                link.active_at = now;
+            }
+            link.protocol.publish(REPEAT, &message);
+        }
         while let State::Open(link) = &mut self.state
             && link.has_room()
             && let Some(id) = self.lanes.poll(now)
@@ -364,7 +398,8 @@ impl Exchange {
     fn handle(&mut self, event: Event) -> Result<(), Fault> {
         match event {
             Event::Accepted => {
-                let may_retain = !self.has_room() || self.rows.values().any(|row| row.0.retain);
+                let may_retain =
+                    !self.has_room() || self.rows.values().any(|row| row.message.retain);
                 self.subscribes_after = Some(if may_retain { wall() } else { UnixMillis(0) });
                 self.subscribe_if_due()?;
                 if !(self.is_flagged || self.options.version.is_v5() || self.filters.is_empty()) {
@@ -373,6 +408,7 @@ impl Exchange {
                 }
                 self.reports.push(Report::Working);
             }
+            Event::Answered(REPEAT, _) => {}
             Event::Answered(id, reason) => self.answered(id, reason),
             Event::Received(id, message) => {
                 let local = message
@@ -419,7 +455,12 @@ impl Exchange {
     }
 
     fn remove(&mut self, id: u64, report: Report) {
-        self.bytes -= self.rows.remove(&id).map_or(0, |row| row.0.payload.len());
+        let (row, now) = (self.rows.remove(&id), self.now());
+        self.bytes -= row.as_ref().map_or(0, |row| row.message.payload.len());
+        if let (Some(repeats), Some(row), Report::Delivered(_)) = (&mut self.repeats, row, &report)
+        {
+            repeats.note_acknowledged(row, now);
+        }
         self.reports.push(report);
     }
 

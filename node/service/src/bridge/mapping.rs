@@ -59,8 +59,11 @@ pub(super) struct Mapping {
     remap: Vec<Remap>,
 }
 
-/// The message of a row, and when the row was made.
-pub(super) struct Outgoing(pub(super) Message, pub(super) UnixMillis);
+/// The message of a row.
+pub(super) struct Outgoing {
+    pub(super) message: Message,
+    pub(super) made_at: UnixMillis,
+}
 
 impl Mapping {
     pub(super) fn new(section: &BridgeSection) -> Result<Self, String> {
@@ -97,7 +100,10 @@ impl Mapping {
             .map(|format| format == 1 && str::from_utf8(&payload).is_ok());
         let expiry_secs = expiry_secs.or(number("Message-Expiry-Interval"));
         let topic = topic.as_str().to_owned();
-        Ok(Outgoing(Message { topic, payload, retain, expiry_secs, properties }, made_at))
+        Ok(Outgoing {
+            message: Message { topic, payload, retain, expiry_secs, properties },
+            made_at,
+        })
     }
 
     /// What a message from the other broker is published as, and its other properties.
@@ -133,12 +139,12 @@ impl Mapping {
 impl Outgoing {
     /// The message with what is left of its expiry interval; `None` once that has passed.
     pub(super) fn at(&self, now: UnixMillis) -> Option<Message> {
-        let Some(secs) = self.0.expiry_secs.filter(|_| self.1 >= CLOCK_SET) else {
-            return Some(self.0.clone());
+        let Some(secs) = self.message.expiry_secs.filter(|_| self.made_at >= CLOCK_SET) else {
+            return Some(self.message.clone());
         };
-        let age = Duration::from_millis(now.0.saturating_sub(self.1.0));
+        let age = Duration::from_millis(now.0.saturating_sub(self.made_at.0));
         let left = u64::from(secs).checked_sub(age.as_secs()).filter(|left| *left > 0)?;
-        Some(Message { expiry_secs: u32::try_from(left).ok(), ..self.0.clone() })
+        Some(Message { expiry_secs: u32::try_from(left).ok(), ..self.message.clone() })
     }
 }
 

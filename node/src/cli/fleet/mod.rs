@@ -9,6 +9,7 @@ mod program;
 mod queues;
 mod things;
 mod units;
+mod usage;
 
 use clap::Subcommand;
 use serde_json::Value;
@@ -66,6 +67,11 @@ pub enum FleetCommand {
     Shadows(things::ShadowsArgs),
     /// List, create, cancel or delete jobs for things
     Jobs(things::JobsArgs),
+    /// Show what each realm has used since its nodes started
+    Usage {
+        /// Only realms that begin so
+        realm: Option<String>,
+    },
 }
 
 /// An answer, and its text for people.
@@ -73,7 +79,7 @@ type Shown = (Value, String);
 
 impl FleetCommand {
     pub(super) fn takes_node(&self) -> bool {
-        matches!(self, Self::Logs | Self::Audit | Self::AlarmHistory)
+        matches!(self, Self::Logs | Self::Audit | Self::AlarmHistory | Self::Usage { .. })
             || matches!(self, Self::Program(it) if it.takes_node())
             || matches!(self, Self::Config(it) if it.takes_node())
     }
@@ -141,6 +147,7 @@ pub(super) fn run(args: &CtlArgs, command: &FleetCommand, page: &str) -> Result<
         FleetCommand::Shadows(options) => things::shadows(args, options, page)?,
         FleetCommand::Jobs(options) => things::jobs(args, options, page)?,
         FleetCommand::Files(options) => files::run(args, options, page)?,
+        FleetCommand::Usage { realm } => usage::run(args, realm.as_deref(), page)?,
         FleetCommand::Find { client } => clients::find(args, client)?,
         FleetCommand::Delete(options) => clients::delete(args, options)?,
     };

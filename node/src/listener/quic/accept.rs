@@ -270,7 +270,7 @@ async fn welcome(
         drop(bench);
         return Err(turn_away(transport, &bytes, doorman).await);
     }
-    let origin = Origin { peer, is_own: true, certificate };
+    let origin = Origin { peer, is_own: true, certificate, terminals: None };
     let admitting = Box::pin(admit::admit(listener, doorman, origin, (shard, &bytes)));
     let admitted = timeout(limit, admitting).await;
     let Admitted { shard, info, admission } = admitted.map_err(|_| NoConnection::ConnectTimeout)?;

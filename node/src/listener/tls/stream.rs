@@ -101,6 +101,11 @@ pub(in crate::listener) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
 
 impl<S> TlsStream<S> {
     /// What it runs on.
+    pub(in crate::listener) fn get_ref(&self) -> &S {
+        &self.stream
+    }
+
+    /// The same, to be used.
     pub(in crate::listener) fn get_mut(&mut self) -> &mut S {
         &mut self.stream
     }

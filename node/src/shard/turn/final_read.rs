@@ -16,6 +16,9 @@ use crate::shard::once_more::OnceMore;
 /// How long that may take: a client may send without end, or wait for a subscriber's queue.
 const HEARING_MAX: Duration = Duration::from_secs(1);
 
+/// The same for a terminal that sends no report again, and whose backlog waits for a rate.
+const BACKLOG_HEARING_MAX: Duration = Duration::from_secs(60);
+
 /// Why a connection ends.
 #[derive(Debug)]
 pub(in crate::shard) enum End {
@@ -31,12 +34,19 @@ pub(super) struct Hearing {
     id: ConnId,
     until: Millis,
     end: End,
+    /// Whether it is read in every turn. A terminal that waits for its reports has deadlines of its own.
+    pub(super) is_polled: bool,
 }
 
 impl Driver {
     /// Ends a connection when it is heard out. Nothing more is written to one that is broken.
     pub(in crate::shard) fn hear_out(&mut self, id: ConnId, end: End, now: Now) {
+        let mut longest = HEARING_MAX;
         if let Some(connection) = self.connections.get_mut(id) {
+            if connection.transport.translator().is_some_and(|terminal| !terminal.repeats_reports())
+            {
+                longest = BACKLOG_HEARING_MAX;
+            }
             let is_broken = matches!(end, End::Broken(_));
             if is_broken && std::mem::replace(&mut connection.is_broken, true) {
                 return;
@@ -45,7 +55,7 @@ impl Driver {
             // It may not have been told yet.
             connection.transport.set_ready(Ready { read: true, ended: is_broken });
         }
-        self.hearings.push(Hearing { id, until: now.mono + HEARING_MAX, end });
+        self.hearings.push(Hearing { id, until: now.mono + longest, end, is_polled: true });
         self.wake_turn();
     }
 
@@ -54,9 +64,12 @@ impl Driver {
         if self.hearings.is_empty() {
             return;
         }
-        for hearing in std::mem::take(&mut self.hearings) {
+        for mut hearing in std::mem::take(&mut self.hearings) {
             let Hearing { id, until, .. } = hearing;
-            if !self.is_heard(id)
+            let terminal = self.connections.terminal(id);
+            hearing.is_polled = terminal.is_none_or(|(terminal, _)| !terminal.is_busy());
+            if hearing.is_polled
+                && !self.is_heard(id)
                 && self.connections.get_mut(id).is_some_and(|it| !it.waits_as_flood())
             {
                 self.go_on_with(id, once_more);

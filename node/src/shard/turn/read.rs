@@ -80,11 +80,12 @@ impl Driver {
             let mut buf = ReadBuf::new(&mut self.scratch[left.end..][..most]);
             let read = connection.transport.poll_read(cx, &mut buf);
             let count = buf.filled().len();
+            let is_busy = connection.transport.translator().is_some_and(|it| it.is_busy());
             let is_all_taken = || {
                 !FixedHeader::is_whole(connection.partial())
                     && !FixedHeader::is_whole(&self.scratch[left.clone()])
             };
-            let is_heard = count == 0 && is_all_taken();
+            let is_heard = count == 0 && !is_busy && is_all_taken();
             connection.is_heard |= is_heard;
             let begins = !connection.has_partial() && (*left).is_empty();
             let Poll::Ready(read) = read else {

@@ -2,6 +2,7 @@
 //! its subscriptions (an add-wins set) and its open log segments.
 
 mod encoding;
+pub(crate) mod selectors;
 pub(crate) mod tombstones;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,7 @@ use crdts::{CmRDT, CvRDT, LWWReg, Orswot, ResetRemove};
 use serde::{Deserialize, Serialize};
 use verge_model::{Claim, Mutation, NodeKey, UnixMillis};
 
+use self::selectors::is_selector;
 use self::tombstones::{Tombstones, is_tombstone};
 use super::abroad::ANYWHERE;
 use crate::limits::{
@@ -170,7 +172,8 @@ impl RegistryEntry {
 
     /// Records all subscriptions anew, as made under `claim`.
     fn restate(&mut self, claim: Claim) {
-        let kept = self.subscriptions().into_values();
+        let selectors = self.selectors().into_iter().map(selectors::SelectorEntry::into_member);
+        let kept = self.subscriptions().into_values().chain(selectors);
         let all: Vec<_> = self.subscriptions.iter().map(|held| held.val.clone()).collect();
         all.into_iter().for_each(|subscription| self.remove(subscription));
         kept.for_each(|subscription| self.add(claim, subscription, UnixMillis(0)));
@@ -337,11 +340,9 @@ impl RegistryEntry {
     pub fn subscriptions(&self) -> BTreeMap<String, SubscriptionEntry> {
         let mut newest: BTreeMap<String, (Option<Claim>, SubscriptionEntry)> = BTreeMap::new();
         let tombstones = Tombstones::of(self);
-        for held in self
-            .subscriptions
-            .iter()
-            .filter(|it| !is_tombstone(it.val) && !tombstones.hide(it.val, &it.rm_clock))
-        {
+        for held in self.subscriptions.iter().filter(|it| {
+            !is_tombstone(it.val) && !is_selector(it.val) && !tombstones.hide(it.val, &it.rm_clock)
+        }) {
             let rank = (held.rm_clock.dots.keys().next_back().copied(), held.val.clone());
             match newest.get_mut(&held.val.filter) {
                 Some(best) if *best >= rank => {}

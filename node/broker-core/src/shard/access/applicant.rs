@@ -6,6 +6,7 @@ use verge_v2x::Unverified;
 use super::authorize::Check;
 use super::enforce::publication as request;
 use super::provenance::Provenance;
+use super::realm_rate;
 use crate::admission::{Applicant, Origin, Publication, Refusal, Signature};
 use crate::rules::Interest;
 use crate::shard::Shard;
@@ -44,6 +45,11 @@ impl Applicant for Connected<'_> {
     fn is_beyond_quota(&mut self) -> bool {
         let usage = self.limited().and_then(|conn| conn.usage().cloned());
         usage.is_some_and(|usage| self.shard.is_beyond_queue_quota(&usage, self.now))
+    }
+
+    #[inline(always)]
+    fn is_beyond_rate(&mut self, publication: &Publication<'_>) -> bool {
+        self.has_limits && !realm_rate::admits(self.shard, self.via.conn, publication, self.now)
     }
 
     #[inline(always)]

@@ -90,6 +90,7 @@ pub(in crate::shard) struct Authorizer {
     confined: Option<Arc<NodeShared>>,
     /// Set at a node with shadows and jobs.
     things: Option<(Arc<NodeShared>, ShardIndex)>,
+    pub(super) common_logins: super::common_logins::CommonLogins,
 }
 
 impl Authorizer {

@@ -71,7 +71,7 @@ fn ask(shard: &mut Shard, id: ConnId, subscribe: &Subscribe<'_>, now: Now) -> Op
     let server = shard.shared.server_to_ask()?;
     let (mut filters, mut subscriptions, mut bytes) = (Vec::new(), Vec::new(), 0);
     for request in subscribe.filters.iter() {
-        let Ok(filter) = shard.asked(id, request.filter) else { continue };
+        let Some((filter, _)) = shard.asked(id, request.filter) else { continue };
         let filter = membership::to_subscribe(shard, id, filter);
         let wanted = shard.shared.filters_to_ask(subscription(shard, id, &filter)?);
         bytes += wanted.iter().map(|it| it.len() + 8).sum::<usize>() + 8;

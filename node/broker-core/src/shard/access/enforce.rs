@@ -67,6 +67,9 @@ impl Shard {
                 });
             }
         }
+        if let Some(login) = conn.guard.as_mut().and_then(|guard| guard.login.as_mut()) {
+            self.authz.common_logins.share(login);
+        }
         let refusal = |reason, cause| Some((reason, reason, cause));
         let objection = match mountpoint {
             Some(None) => refusal(
@@ -95,6 +98,7 @@ impl Shard {
         if let Some(will) = pending.will.as_deref_mut() {
             let (delay, named) = split_delay(will.topic.as_str());
             let mut declared = Publication {
+                properties: None,
                 origin: Origin::DeclaredWill,
                 named,
                 mounted: None,
@@ -134,6 +138,7 @@ impl Shard {
                     Refusal::Unmountable
                     | Refusal::Banned
                     | Refusal::Quota
+                    | Refusal::Rate
                     | Refusal::Reserved
                     | Refusal::ThingTopic
                     | Refusal::NotGranted
@@ -190,7 +195,7 @@ impl Shard {
         }
         self.with_guard(id, Guard::begin_packet);
         for request in subscribe.filters.iter().take(FILTERS_ASKED_MAX) {
-            let Ok(filter) = self.asked(id, request.filter) else { continue };
+            let Some((filter, _)) = self.asked(id, request.filter) else { continue };
             let filter = crate::shard::workers::membership::to_subscribe(self, id, filter);
             match self.may_subscribe(id, &filter, request.options.qos) {
                 Check::Pending => return Some(!self.with_guard(id, Guard::pause)),

@@ -53,6 +53,10 @@ pub(in crate::shard) struct Guard {
     pub(super) mountpoint: Option<Box<str>>,
     /// Its place within the quota of its realm.
     pub(super) seat: Option<Seat>,
+    /// There while usage is metered.
+    pub(in crate::shard) traffic: Option<Box<super::metering::Traffic>>,
+    /// Its delivery rate, if it has one.
+    pub(in crate::shard) pacing: Option<Box<crate::shard::delivery::pacing::Pacing>>,
     /// At a unit, its part in the lease for its client.
     pub(super) lease: Option<Box<crate::leases::holdings::Hold>>,
     /// At a leaf, what a server says of its last SUBSCRIBE.
@@ -61,6 +65,10 @@ pub(in crate::shard) struct Guard {
     pub(super) is_file_user: bool,
     /// The client is not read until a back end answers.
     pub(in crate::shard) is_paused: bool,
+    /// The same, until its realm may publish again.
+    pub(in crate::shard) is_throttled: bool,
+    /// When its realm's rates have made up for the last message with which it overdrew them.
+    pub(super) turn_ends_at: verge_model::Millis,
     /// Whether the fetch of its thing's documents has ended; `None` until a message has waited for that.
     pub(in crate::shard) has_documents: Option<bool>,
     pub(super) verdicts: Option<Box<Verdicts>>,

@@ -38,7 +38,7 @@ impl Meter {
             false => (terms.publish_rate_max, terms.publish_bytes_rate_max),
         };
         let has_own_limit = conn.payload_bytes_max().is_some()
-            || conn.usage().is_some_and(|usage| usage.quota.queued_bytes_max > 0);
+            || conn.usage().is_some_and(|usage| usage.queued_bytes.max() > 0 || usage.has_rates());
         if publish_rate_max == 0 && publish_bytes_rate_max == 0 && !has_own_limit {
             return None;
         }
@@ -126,6 +126,10 @@ impl Shard {
         let (retained, memory) = (&self.shared.retained, &self.shared.memory);
         if !retained.lacks_memory_for(message, memory) && retained.admit(message, extent).is_ok() {
             return true;
+        }
+        let usage = self.conns.get(&via.conn).and_then(Conn::usage);
+        if let Some(usage) = usage.filter(|_| retained.exceeds_quota(message)) {
+            usage.note_refusal();
         }
         self.refuse_in_order(via, message.qos, packet_id, now);
         false

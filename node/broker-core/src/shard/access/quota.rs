@@ -7,21 +7,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
-use verge_model::{Millis, Now, Principal};
+use verge_model::{ClientKey, Millis, Now, Principal};
 use verge_mqtt_proto::ReasonCode;
 use verge_mqtt_proto::session::Entry;
-use verge_storage::key::OpenKey;
-use verge_storage::{KeyRange, StoreRows as _};
+use verge_storage::key::{Key as _, OpenKey};
+use verge_storage::record::{OpenRecord, Record as _};
+use verge_storage::{Family, KeyRange};
 
+use super::metering::{self, Metering};
+use super::publish_limits::Meter;
 use crate::debts;
 use crate::extension::QueuePolicy;
 use crate::ledger::{DropReason, Settled};
 use crate::realms::{Seat, Usage};
 use crate::shard::api::{SessionNo, ShardIndex};
-use crate::shard::connection::Conn;
+use crate::shard::connection::{Conn, Phase};
 use crate::shard::session::Session;
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::subscribe::nearby;
+use crate::shard::turn::deadline::Due;
 use crate::shard::{Shard, Timer};
 use crate::shared::NodeShared;
 
@@ -31,94 +35,188 @@ const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// Queues that may be measured in a millisecond, on average, while a realm is full.
 const MEASURED_PER_MILLI: usize = 100;
 
-/// The sessions of a shard whose realms have quotas, in memory or not.
+/// Stored sessions that are counted in one turn, when a running node begins to track realms.
+const COUNTED_AT_ONCE: usize = 1_000;
+
+/// Stands for a revision of the realms when the next turn's end has something else to do.
+const UNCHECKED: u32 = u32::MAX;
+
+/// The sessions of a shard whose realms are tracked, in memory or not.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Tenants {
-    is_on: bool,
+    /// The revision of the realms that is applied; 0 while none is tracked.
+    applied: u32,
+    /// The same, or [`UNCHECKED`].
+    checked: u32,
     members: FxHashMap<SessionNo, Arc<Usage>>,
     /// What each queue held when it was last measured, unless that was nothing.
     queued: FxHashMap<SessionNo, usize>,
     measure_from: Millis,
+    /// The stored sessions that have yet to be counted.
+    uncounted: Option<KeyRange>,
+    armed: Due,
+    pub(super) metering: Option<Metering>,
 }
 
 impl Tenants {
-    pub(in crate::shard) fn new(shared: &NodeShared) -> Self {
-        Self { is_on: !shared.realms.quotas().is_empty(), ..Self::default() }
-    }
-
-    /// Whether any realm has a quota.
+    /// Whether realms are tracked.
     #[inline]
     pub(in crate::shard) fn is_on(&self) -> bool {
-        self.is_on
+        self.applied > 0
     }
 
-    /// This node owns a session from now on.
+    /// Whether [`review`] has anything to do.
+    #[inline]
+    pub(in crate::shard) fn needs_review(&self, shared: &NodeShared) -> bool {
+        self.checked != shared.realms.revision()
+    }
+
+    /// This node owns a session from now on. One from before realms gets its realm with its client.
+    #[inline]
     pub(in crate::shard) fn insert(
         &mut self,
         no: SessionNo,
         realm: Option<&str>,
         shared: &NodeShared,
+        now: Now,
     ) {
-        if let Some(usage) = self.is_on.then(|| shared.realms.usage(realm)).flatten() {
-            usage
-                .sessions
-                .change(0, usize::from(self.members.insert(no, Arc::clone(&usage)).is_none()));
+        if self.is_on()
+            && (realm.is_some() || !self.members.contains_key(&no))
+            && let Some(usage) = shared.realms.usage(realm)
+            && self.members.get(&no).is_none_or(|known| !Arc::ptr_eq(known, &usage))
+        {
+            self.remove(no, now);
+            usage.add_session(now.mono);
+            self.members.insert(no, usage);
         }
     }
 
     /// A session has ended, or is another node's.
-    pub(in crate::shard) fn remove(&mut self, no: SessionNo) {
+    pub(in crate::shard) fn remove(&mut self, no: SessionNo, now: Now) {
         self.note_queue(no, 0);
         if let Some(usage) = self.members.remove(&no) {
-            usage.sessions.change(1, 0);
+            usage.remove_session(now.mono);
+            if self.members.is_empty() {
+                self.checked = UNCHECKED;
+            }
         }
     }
 
     /// A session's queue holds this many bytes.
     pub(in crate::shard) fn note_queue(&mut self, no: SessionNo, bytes: usize) {
-        if let Some(usage) = self.members.get(&no).filter(|it| it.quota.queued_bytes_max > 0) {
-            let before =
-                if bytes > 0 { self.queued.insert(no, bytes) } else { self.queued.remove(&no) };
-            usage.queued_bytes.change(before.unwrap_or(0), bytes);
+        let Some(usage) = self.members.get(&no) else { return };
+        let before =
+            if bytes > 0 { self.queued.insert(no, bytes) } else { self.queued.remove(&no) };
+        usage.change_queued(before.unwrap_or(0), bytes);
+        if bytes > 0 && self.armed.at().is_none() {
+            self.checked = UNCHECKED;
         }
     }
 
     /// A session's equal share of its realm's quota, in bytes.
     fn share_of(&self, no: SessionNo) -> usize {
-        let share = |it: &Arc<Usage>| it.quota.queued_bytes_max / it.sessions.get().max(1);
+        let share = |usage: &Arc<Usage>| usage.queued_bytes.max() / usage.sessions.get().max(1);
         self.members.get(&no).map_or(usize::MAX, share)
     }
 
     /// Whether the queues of a session's realm seem to be full.
     pub(in crate::shard) fn seems_full(&self, no: SessionNo) -> bool {
-        self.members
-            .get(&no)
-            .is_some_and(|it| it.queued_bytes.has_reached(it.quota.queued_bytes_max))
+        self.members.get(&no).is_some_and(|usage| usage.queued_bytes.is_full())
     }
 }
 
-impl Shard {
-    /// Counts the stored sessions of this shard.
-    pub(in crate::shard) fn count_tenants(&mut self, now: Now) {
-        if !self.tenants.is_on() {
+/// Applies changed quotas or a start of the metering, and sets the timer if there is work for it.
+#[cold]
+pub(in crate::shard) fn review(shard: &mut Shard, now: Now) {
+    let revision = shard.shared.realms.revision();
+    if shard.tenants.applied != revision {
+        let starts_metering = shard.shared.realms.is_metered() && shard.tenants.metering.is_none();
+        let has_new_members = !shard.tenants.is_on() || starts_metering;
+        shard.tenants.applied = revision;
+        metering::configure(shard, now);
+        seat_connections(shard, now);
+        if has_new_members {
+            let open = shard.sessions.values().filter(|session| !session.is_sealed());
+            for (no, client) in
+                Vec::from_iter(open.map(|session| (session.no, session.client.clone())))
+            {
+                adopt(shard, no, &client, now);
+            }
+            shard.tenants.uncounted = Some(KeyRange::all());
+        }
+    }
+    if shard.tenants.members.is_empty() && shard.drain.is_on() {
+        metering::close_early(shard, now);
+    }
+    let Tenants { uncounted, queued, armed, checked, .. } = &mut shard.tenants;
+    if uncounted.is_some() {
+        shard.timers.rearm(armed, now.mono + Duration::from_millis(1), Timer::Tenants);
+    } else if !queued.is_empty() {
+        shard.timers.rearm(armed, now.mono + MEASURE_EVERY, Timer::Tenants);
+    }
+    *checked = revision;
+}
+
+/// Counts all stored sessions of a shard that is about to run.
+pub(in crate::shard) fn start(shard: &mut Shard, now: Now) {
+    review(shard, now);
+    while shard.tenants.uncounted.is_some() {
+        count_stored(shard, now);
+    }
+}
+
+pub(in crate::shard) fn handle_timeout(shard: &mut Shard, now: Now) {
+    (shard.tenants.armed, shard.tenants.checked) = (Due::NEVER, UNCHECKED);
+    match shard.tenants.uncounted {
+        Some(_) => count_stored(shard, now),
+        None => shard.measure_queues(now),
+    }
+}
+
+/// An admitted client keeps its connection, also beyond a new quota.
+fn seat_connections(shard: &mut Shard, now: Now) {
+    let Shard { conns, config, shared, .. } = shard;
+    conns.change_all(|conn| {
+        if conn.session().is_none() && conn.phase != Phase::Waiting {
             return;
         }
-        // An unreadable row is reported when its client comes.
-        for (OpenKey(client), row) in
-            self.shared.store().rows::<OpenKey>(KeyRange::all()).map_while(Result::ok)
+        if conn.usage().is_none()
+            && let Some(usage) = shared.realms.usage(conn.realm())
         {
-            if ShardIndex::of(&client, self.config.count) == self.config.index {
-                self.tenants.insert(SessionNo(row.session_no), client.realm(), &self.shared);
-            }
+            conn.guard.get_or_insert_default().seat = Seat::take(usage, true);
         }
-        self.tenants_timeout(now);
-    }
+        if conn.meter.is_none() && conn.session().is_some() {
+            conn.meter = Meter::of(conn, &config.terms, config.packet_bytes_max, now.mono);
+        }
+    });
+}
 
-    pub(in crate::shard) fn tenants_timeout(&mut self, now: Now) {
-        self.measure_queues(now);
-        self.timers.set(now.mono + MEASURE_EVERY, Timer::Tenants);
+/// Counts the next page of stored sessions. An unreadable row is reported when its client comes.
+fn count_stored(shard: &mut Shard, now: Now) {
+    let Some(range) = shard.tenants.uncounted.take() else { return };
+    let Ok(page) = shard.shared.store().scan(Family::Client, &range, COUNTED_AT_ONCE) else {
+        return;
+    };
+    for (key, value) in &page.rows {
+        if let (Ok(OpenKey(client)), Ok(row)) = (OpenKey::decode(key), OpenRecord::decode(value))
+            && let no = SessionNo(row.session_no)
+            && ShardIndex::of(&client, shard.config.count) == shard.config.index
+            // The row of one that has just ended or moved may not be deleted yet.
+            && !shard.sessions.contains_key(&no)
+            && !shard.parking.is_gone(no)
+        {
+            adopt(shard, no, &client, now);
+        }
     }
+    shard.tenants.uncounted = page.rest;
+}
 
+fn adopt(shard: &mut Shard, no: SessionNo, client: &ClientKey, now: Now) {
+    shard.tenants.insert(no, client.realm(), &shard.shared, now);
+    shard.measure_queue(no);
+}
+
+impl Shard {
     /// Places a CONNECT, unless its realm has no room for it.
     pub(super) fn place_within_quota(&mut self, pending: PendingConnect, now: Now) {
         let conn = self.conns.get(&pending.conn).filter(|_| self.tenants.is_on());
@@ -126,9 +224,9 @@ impl Shard {
             return self.place(pending, now);
         };
         let session = self.found(&pending.client, now).and_then(|no| self.sessions.get(&no));
-        let lacks_session =
-            session.is_none() && usage.sessions.has_reached(usage.quota.sessions_max);
-        let seat = Seat::take(usage, session.is_some_and(|session| session.conn.is_some()));
+        let lacks_session = session.is_none() && usage.sessions.is_full();
+        let seat =
+            Seat::take(Arc::clone(&usage), session.is_some_and(|session| session.conn.is_some()));
         let cause = match (seat, self.conns.get_mut(&pending.conn)) {
             _ if lacks_session => "the realm has as many sessions as it may",
             (Some(seat), Some(conn)) => {
@@ -137,6 +235,7 @@ impl Shard {
             }
             _ => "the realm has as many connections as it may",
         };
+        usage.note_refusal();
         tracing::info!(realm = pending.client.realm(), cause, "client refused");
         self.shared.counters.connect_refused(ReasonCode::QuotaExceeded.name());
         self.disconnect_saying(pending.conn, ReasonCode::QuotaExceeded, cause, now);
@@ -144,11 +243,14 @@ impl Shard {
 
     /// Whether the queues of a realm are full.
     pub(in crate::shard) fn is_beyond_queue_quota(&mut self, usage: &Usage, now: Now) -> bool {
-        let is_full = || usage.queued_bytes.has_reached(usage.quota.queued_bytes_max);
-        if is_full() {
+        if usage.queued_bytes.is_full() {
             self.measure_queues(now);
         }
-        is_full()
+        let is_full = usage.queued_bytes.is_full();
+        if is_full {
+            usage.note_refusal();
+        }
+        is_full
     }
 
     /// Returns an entry that may be queued. It is dropped, as by a full queue, if its realm is full,
@@ -173,6 +275,7 @@ impl Shard {
             let settled = Settled::Dropped(DropReason::QueueFull);
             self.tally.settled(settled, &session.client, &entry.message, &self.shared);
             debts::delete(no, &entry, &mut self.turn.batch);
+            self.tenants.members.get(&no).into_iter().for_each(|usage| usage.note_refusal());
             return None;
         }
         self.tenants.note_queue(no, session.outbound.bytes() + entry.message.queue_bytes());
@@ -186,18 +289,20 @@ impl Shard {
         let all: Vec<SessionNo> = self.tenants.queued.keys().copied().collect();
         let pause = Duration::from_millis((all.len() / MEASURED_PER_MILLI) as u64);
         self.tenants.measure_from = now.mono + pause;
-        for no in all {
-            let stored = || self.parking.slots().size(no).map_or(0, |(_, bytes)| bytes);
-            let bytes = self.sessions.get(&no).map_or_else(stored, |it| it.outbound.bytes());
-            self.tenants.note_queue(no, bytes);
-        }
+        all.into_iter().for_each(|no| self.measure_queue(no));
+    }
+
+    fn measure_queue(&mut self, no: SessionNo) {
+        let stored = || self.parking.slots().size(no).map_or(0, |(_, bytes)| bytes);
+        let bytes = self.sessions.get(&no).map_or_else(stored, |session| session.outbound.bytes());
+        self.tenants.note_queue(no, bytes);
     }
 }
 
 impl Conn {
-    /// What its realm uses, if that has a quota.
+    /// What its realm uses, if that is tracked.
     pub(in crate::shard) fn usage(&self) -> Option<&Arc<Usage>> {
-        Some(&self.guard.as_ref()?.seat.as_ref()?.0)
+        self.guard.as_ref()?.seat.as_ref().map(Seat::usage)
     }
 }
 

@@ -13,6 +13,7 @@ use crate::extension::delayed::{DELAYED_PREFIX, DelayedTopic};
 use crate::extension::rewrite::Rewritten;
 use crate::extension::template::Facts;
 use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts};
+use crate::selection::{Request, Selector};
 use crate::shard::Shard;
 use crate::shard::api::ConnId;
 use crate::shared::NodeShared;
@@ -39,9 +40,40 @@ impl Named {
 }
 
 impl Shard {
-    /// The filter of a SUBSCRIBE or UNSUBSCRIBE. `$queue/<filter>` is the shared subscription
-    /// `$share/$queue/<filter>`, so that both names are the same group.
+    /// The filter of a SUBSCRIBE, and which of its messages are wanted. `None` if it gets 0x8F.
     pub(in crate::shard) fn asked(
+        &self,
+        id: ConnId,
+        text: &str,
+    ) -> Option<(TopicFilter, Selector)> {
+        let subscribers = &self.shared.subscribers;
+        let request = Request::of(text, subscribers.has_expressions()).ok()?;
+        if subscribers.refuses(request.filter) {
+            return None;
+        }
+        let (filter, selector) =
+            (self.resolved(id, request.filter).ok()?, request.selector().ok()?);
+        // A rewrite may have made a group of it, or put a period where it has no effect.
+        let is_void = self.shared.extensions.rewrites.of_subscribe()
+            && (filter.share().is_some() && !selector.is_plain()
+                || Request::of(filter.as_str(), false).is_ok_and(|again| again.every_millis > 0));
+        (!is_void).then_some((filter, selector))
+    }
+
+    /// Whether MQTT 3.1.1 must close the connection for a filter of a SUBSCRIBE or UNSUBSCRIBE.
+    pub(in crate::shard) fn is_malformed(&self, text: &str, subscribes: bool) -> bool {
+        let has_expressions = self.shared.subscribers.has_expressions();
+        let Some((filter, _)) = has_expressions.then(|| text.split_once('?')).flatten() else {
+            return TopicFilter::is_malformed(text);
+        };
+        let error = Request::of(text, true).and_then(|request| request.selector()).err();
+        TopicFilter::is_malformed(filter)
+            || subscribes && error.is_some_and(|error| error.is_malformed())
+    }
+
+    /// A filter without its selector, rewritten and mounted. `$queue/<filter>` is the shared subscription
+    /// `$share/$queue/<filter>`, so that both names are the same group.
+    pub(in crate::shard) fn resolved(
         &self,
         id: ConnId,
         text: &str,

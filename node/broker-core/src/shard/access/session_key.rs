@@ -77,6 +77,7 @@ impl Shard {
     pub(super) fn place_in_realm(&mut self, pending: PendingConnect, now: Now) {
         match pending.client.realm() {
             Some(_) => self.place_tenant(pending, now),
+            None if self.tenants.is_on() => self.place_within_quota(pending, now),
             None => self.place(pending, now),
         }
     }
@@ -166,9 +167,10 @@ pub(in crate::shard) fn note_realm(
     (realm, is_new): (Option<&str>, bool),
     tenants: &mut Tenants,
     shared: &NodeShared,
+    now: Now,
 ) {
     match (realm, &mut session.entry) {
-        (Some(_), _) => tenants.insert(session.no, realm, shared),
+        (Some(_), _) => tenants.insert(session.no, realm, shared, now),
         (None, Some(entry)) if is_new && shared.realms.marks_sessions() => {
             entry.mark_without_realm()
         }

@@ -39,13 +39,14 @@ use crate::keep_alive::KeepAliveMail;
 use crate::memory::Memory;
 use crate::shard::access::authenticate::Authentication;
 use crate::shard::access::guard::Guard;
+use crate::shard::access::metering::{self, Read};
 use crate::shard::access::publish_limits::Meter;
 use crate::shard::api::{ConnId, ConnectionInfo, Output, PIECES_BYTES, SessionNo};
 use crate::shard::connection::streams::Streams;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::connection::vectored_output::Payloads;
 use crate::shard::publish::set_options;
-use crate::shard::subscribe::retained::Replay;
+use crate::shard::subscribe::replay_pace::Replay;
 use crate::shard::turn::deadline::Due;
 use crate::shard::turn::dirty_outputs::Grown;
 use crate::shard::turn::read_budget::Rest;
@@ -165,7 +166,8 @@ impl Conn {
 
     #[inline]
     fn is_paused(&self) -> bool {
-        let awaits_answer = || self.guard.as_ref().is_some_and(|guard| guard.is_paused);
+        let awaits_answer =
+            || self.guard.as_ref().is_some_and(|guard| guard.is_paused || guard.is_throttled);
         self.replay.paused || self.held || self.rest == Rest::Now || awaits_answer()
     }
 
@@ -237,7 +239,13 @@ impl Shard {
                 None
             }
             Ok(Some((event, used))) => {
-                self.handle_event(Via::control(id), event, now).then_some(used)
+                let read = Read::of(&event, used);
+                conn.count_read(read);
+                if !self.handle_event(Via::control(id), event, now) {
+                    metering::take_back(self, id, read);
+                    return None;
+                }
+                Some(used)
             }
             Err(reason) => {
                 self.close_for(id, &reason, now);
@@ -332,7 +340,7 @@ impl Shard {
     }
 
     /// Writes the last of a connection and forgets it.
-    pub(in crate::shard) fn drop_connection(&mut self, id: ConnId, is_over: bool) {
+    pub(in crate::shard) fn drop_connection(&mut self, id: ConnId, is_over: bool, now: Now) {
         self.free(id);
         set_options::note_client(self, id, KeepAliveMail::Closed);
         let Some(mut conn) = self.conns.remove(&id) else { return };
@@ -357,6 +365,9 @@ impl Shard {
         self.steering.forget(id);
         self.needs.forget(id, &self.shared.places);
         self.timers.cancel(conn.armed, Timer::Connection(id));
+        if conn.traffic().is_some() {
+            conn.add_last_traffic(now);
+        }
         let last = conn.take_output();
         self.turn.outputs.push_back(Output::Close { conn: id, last, is_over });
     }
@@ -385,7 +396,7 @@ impl Shard {
         }
         let Some(conn) = self.conns.get_mut(&id) else { return };
         // The pings of a paused publisher are not read.
-        if conn.held {
+        if conn.held || conn.guard.as_ref().is_some_and(|guard| guard.is_throttled) {
             conn.machine.on_packet(now.mono);
         }
         match conn.machine.handle_timeout(now.mono).filter(|_| !waiting) {

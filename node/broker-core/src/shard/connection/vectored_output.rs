@@ -15,6 +15,7 @@ use verge_model::Class;
 use verge_mqtt_proto::Publish;
 
 use crate::shard::Shard;
+use crate::shard::access::metering::Traffic;
 use crate::shard::api::ConnId;
 use crate::shard::connection::Conn;
 use crate::shard::connection::streams::api::StreamNo;
@@ -44,6 +45,8 @@ pub(super) struct Payloads {
 pub struct Unwritten<'a> {
     own: &'a mut BytesMut,
     payloads: &'a mut Option<Box<Payloads>>,
+    /// Counts what is written, if usage is metered.
+    traffic: Option<&'a mut Traffic>,
 }
 
 /// An output that owns its bytes: that of a data stream, or the last of a connection.
@@ -56,7 +59,7 @@ pub struct Pieces {
 impl Pieces {
     /// What is left of it.
     pub fn unwritten(&mut self) -> Unwritten<'_> {
-        Unwritten { own: &mut self.own, payloads: &mut self.payloads }
+        Unwritten { own: &mut self.own, payloads: &mut self.payloads, traffic: None }
     }
 
     /// Its length in bytes.
@@ -124,6 +127,7 @@ impl Conn {
         let fits = publish.encode_head(self.version(), limit, &mut self.out).is_ok();
         if fits {
             self.unwritten().push(payload.clone());
+            self.count(|traffic| traffic.messages_out += 1);
         }
         fits
     }
@@ -140,6 +144,7 @@ impl Conn {
         let fits = publish.encode_head(version, limit, &mut out.own).is_ok();
         if fits {
             out.unwritten().push(payload.clone());
+            self.count(|traffic| traffic.messages_out += 1);
         }
         fits
     }
@@ -150,7 +155,11 @@ impl Conn {
     }
 
     fn unwritten(&mut self) -> Unwritten<'_> {
-        Unwritten { own: &mut self.out, payloads: &mut self.payloads }
+        Unwritten {
+            own: &mut self.out,
+            payloads: &mut self.payloads,
+            traffic: self.guard.as_mut().and_then(|guard| guard.traffic.as_deref_mut()),
+        }
     }
 
     /// Bytes to be written to the control stream.
@@ -171,8 +180,18 @@ impl Unwritten<'_> {
     /// Takes all of it, in one piece; shared payloads are copied.
     pub fn take_all(&mut self) -> Bytes {
         match self.payloads {
-            None => self.own.split().freeze(),
+            None => {
+                self.count(self.own.len());
+                self.own.split().freeze()
+            }
             Some(_) => self.copy_to_bytes(self.remaining()),
+        }
+    }
+
+    #[inline]
+    fn count(&mut self, written: usize) {
+        if let Some(traffic) = &mut self.traffic {
+            traffic.bytes_out += written as u64;
         }
     }
 
@@ -235,6 +254,7 @@ impl Buf for Unwritten<'_> {
 
     #[inline]
     fn advance(&mut self, count: usize) {
+        self.count(count);
         let own = if self.payloads.is_some() { self.advance_payloads(count) } else { count };
         match own {
             // Not advanced to the end: that would give up the memory before it.
@@ -251,7 +271,8 @@ mod tests {
     #[test]
     fn pieces_come_in_order_wherever_writes_end() {
         for (step, room) in (1..20).flat_map(|step| [(step, 1), (step, 3), (step, 16)]) {
-            let mut out = Unwritten { own: &mut BytesMut::new(), payloads: &mut None };
+            let mut out =
+                Unwritten { own: &mut BytesMut::new(), payloads: &mut None, traffic: None };
             let mut written = Vec::new();
             let mut write = |out: &mut Unwritten<'_>| {
                 let mut slices = vec![IoSlice::new(&[]); room];

@@ -53,6 +53,7 @@ impl Shard {
             }
             used += BareAck::BYTES;
         }
+        conn.count(|traffic| traffic.bytes_in += used as u64);
         if owes_less {
             let (no, more) = (session.no, session.outbound.may_send());
             self.owes_less(no, more, now);

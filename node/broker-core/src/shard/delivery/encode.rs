@@ -12,6 +12,7 @@ use crate::ledger::{DropReason, Settled};
 use crate::shard::api::StreamNo;
 use crate::shard::connection::Conn;
 use crate::shard::connection::vectored_output::is_shared;
+use crate::shard::delivery::sent_commands::packet_of;
 use crate::shard::session::Session;
 use crate::shard::turn::counters::Tally;
 use crate::shard::turn::{Effect, Turn};
@@ -133,7 +134,7 @@ pub(in crate::shard) fn send_inflight(
     let now = shared.own_clock.now_for(&entry.message, now);
     let parts = parts_of(&entry.message, entry, Some(packet_id), dup, now);
     let Message { class, payload, retain, .. } = &*entry.message;
-    let is_written = write_publish(conn, stream, *class, &mut parts.to_publish(), Some(payload));
+    let is_written = write_publish(conn, stream, *class, &mut packet_of(&parts), Some(payload));
     if *retain
         && (session.moving.notes_last_values()
             || session.sends_outdated(&entry.message, shared, now))
@@ -164,18 +165,25 @@ pub(in crate::shard) fn write_publish(
     let Some(topic) = conn.unmounted(publish.topic) else { return false };
     publish.topic = topic;
     let shared = kept.filter(|payload| is_shared(payload));
-    let version = conn.version();
-    let limit = conn.machine.client_packet_bytes_max();
-    // On other streams than the control stream none are used: aliases are a stream's own.
-    let Some(aliases) = conn.aliases.as_mut().filter(|_| stream.is_control()) else {
-        return match shared {
-            Some(payload) if stream.is_control() => conn.write_shared(publish, payload),
-            Some(payload) => conn.write_shared_on((stream, class), publish, payload),
-            None => conn
-                .output_for(stream, class)
-                .is_some_and(|out| publish.encode_within(version, limit, out).is_ok()),
-        };
-    };
+    match shared {
+        // On other streams than the control stream none are used: aliases are a stream's own.
+        _ if conn.aliases.is_some() && stream.is_control() => write_aliased(conn, publish, shared),
+        Some(payload) if stream.is_control() => conn.write_shared(publish, payload),
+        Some(payload) => conn.write_shared_on((stream, class), publish, payload),
+        None => {
+            let (version, limit) = (conn.version(), conn.machine.client_packet_bytes_max());
+            let out = conn.output_for(stream, class);
+            let written = out.is_some_and(|out| publish.encode_within(version, limit, out).is_ok());
+            conn.count(|traffic| traffic.messages_out += u64::from(written));
+            written
+        }
+    }
+}
+
+#[inline(never)]
+fn write_aliased(conn: &mut Conn, publish: &mut Publish<'_>, shared: Option<&Bytes>) -> bool {
+    let (version, limit) = (conn.version(), conn.machine.client_packet_bytes_max());
+    let Some(aliases) = &mut conn.aliases else { return false };
     let size = publish.encoded_len(version);
     if size > limit {
         return false;
@@ -192,7 +200,11 @@ pub(in crate::shard) fn write_publish(
     }
     let written = match shared {
         Some(payload) => conn.write_shared(publish, payload),
-        None => publish.encode(version, &mut conn.out).is_ok(),
+        None => {
+            let written = publish.encode(version, &mut conn.out).is_ok();
+            conn.count(|traffic| traffic.messages_out += u64::from(written));
+            written
+        }
     };
     if !written && let Some(aliases) = &mut conn.aliases {
         aliases.forget_all();

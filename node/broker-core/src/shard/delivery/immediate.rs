@@ -8,6 +8,7 @@ use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
 use crate::shard::api::{SessionNo, StreamNo};
 use crate::shard::delivery::encode::{first_publish, parts_of, unsendable, write_publish};
+use crate::shard::delivery::sent_commands::may_be_command;
 
 impl Shard {
     /// Sends an entry, if nothing is before it and its client takes it now; else gives it back.
@@ -23,8 +24,10 @@ impl Shard {
         };
         let ready = |conn: &crate::shard::Conn| {
             conn.streams.is_none()
+                && !conn.is_paced()
                 && conn.out_len() < config.output_bytes_high
                 && unsendable(conn, &entry, now).is_none()
+                && !may_be_command(&entry.message)
         };
         let Some(conn) = conns.get_mut(&id).filter(|conn| ready(conn)) else { return Some(entry) };
         if authz.may_receive(conn, entry.message.topic.as_str(), entry.qos) != Check::Allow

@@ -9,42 +9,49 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `ack_batch` | handles a run of acknowledgements at once |
+//! | `acks` | handles one acknowledgement |
 //! | `encode` | encodes a message for a client |
 //! | `immediate` | bypasses the queue of a session without a backlog |
+//! | `pacing` | holds a session to its delivery rate |
 //! | `persist_ids` | stores QoS 1 packet ids when acknowledgements are late |
 //! | `screen` | withholds queued and resent messages that the client may not receive |
+//! | `sent_commands` | sends a session each command of a Kafka source once |
 //! | `shared_group` | reassigns messages within a shared subscription |
 
 mod ack_batch;
+mod acks;
 pub(super) mod encode;
 mod immediate;
+pub(super) mod pacing;
 pub(super) mod persist_ids;
 pub(super) mod screen;
+pub(super) mod sent_commands;
 pub(super) mod shared_group;
 
 use verge_model::{Mutation, Now};
-use verge_mqtt_proto::session::{Entry, Inflight, OrderKey, Received, Step};
-use verge_mqtt_proto::{AckKind, PacketId, PublishParts, QoS, ReasonCode};
+use verge_mqtt_proto::session::{Entry, OrderKey, Step};
+use verge_mqtt_proto::{PacketId, PublishParts, QoS};
 use verge_storage::Batch;
 use verge_storage::key::LANE_OWN;
 
 use crate::debts;
 use crate::drops::Dropped;
 use crate::ledger::{DropReason, Qos0Drop, Settled};
+use crate::shard::Shard;
 use crate::shard::api::{ConnId, Delivery, SessionNo};
 use crate::shard::connection::Conn;
-use crate::shard::connection::streams::acknowledges;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::{
     first_publish, is_overdue, send_inflight, undue, write_publish, write_pubrel,
 };
+use crate::shard::delivery::pacing::Load;
 use crate::shard::delivery::screen::{Screened, deny, screen_next};
+use crate::shard::delivery::sent_commands::{NextCommand, packet_of};
 use crate::shard::session::Session;
 use crate::shard::subscribe::nearby;
-use crate::shard::turn::Effect;
 use crate::shard::turn::scheduler::Allowance;
-use crate::shard::{Shard, workers};
 use crate::shared::NodeShared;
+use crate::subscribers::Withheld;
 
 impl Shard {
     /// Takes on one debt.
@@ -168,11 +175,17 @@ impl Shard {
         if self.authz.is_active() && self.withholds(delivery, now) {
             return;
         }
-        let Some(session) = self.sessions.get(&delivery.session) else {
+        let Some(session) = self.sessions.get_mut(&delivery.session) else {
             // It is not in memory, so its client is not here; or it ended.
             return self.tally.dropped_qos0(Qos0Drop::Away, delivery.message.class);
         };
         let (message, shared) = (&delivery.message, &self.shared);
+        if let Some(next) = NextCommand::of(message, delivery.retain, delivery.share.is_some())
+            && let Some(conn) = session.conn.and_then(|id| self.conns.get(&id))
+            && !session.takes_command(&next, conn, shared, now, &mut self.turn.batch)
+        {
+            return shared.counters.duplicate_suppressed(1);
+        }
         let mut dropped = |reason| {
             self.tally.dropped_qos0(reason, message.class);
             let event = (verge_rules::Event::DeliveryDropped, Some("qos0_msg"));
@@ -187,12 +200,27 @@ impl Shard {
         // Nobody wants it who ended the stream it is for.
         let Some(stream) = conn.stream_of(session, delivery.tag) else { return };
         let full = conn.output_len(stream) >= self.config.output_bytes_high;
-        if delivery.retain && (full || conn.replay.is_waiting()) && conn.replay.wait(delivery) {
+        let is_behind = || conn.replay.is_waiting() && message.class != verge_model::Class::Safety;
+        if delivery.retain && (full || is_behind()) && conn.replay.wait(delivery) {
             return;
         }
         if full {
             nearby::note_dropped((delivery.session, message), shared, &mut self.timers, now);
             return dropped(Qos0Drop::OutputFull);
+        }
+        // A retained message waits for the rate, as it does for a full output.
+        let timers = delivery.retain.then_some(&mut self.timers);
+        if conn.is_paced() && !conn.takes(Load::of(message), timers, now) {
+            if !(delivery.retain && conn.replay.wait(delivery)) {
+                nearby::note_dropped((delivery.session, message), shared, &mut self.timers, now);
+                self.tally.withheld(
+                    Withheld::Rate,
+                    (&session.client, QoS::AtMostOnce),
+                    message,
+                    shared,
+                );
+            }
+            return;
         }
         if stream.is_control() {
             self.spare.lend(&mut conn.out);
@@ -213,7 +241,7 @@ impl Shard {
             conn,
             stream,
             message.class,
-            &mut parts.to_publish(),
+            &mut packet_of(&parts),
             Some(&message.payload),
         ) {
             self.tally.sent(QoS::AtMostOnce);
@@ -271,7 +299,9 @@ impl Shard {
             }
             // What expired, or is larger than the client takes, is settled without being sent
             // [MQTT-3.3.2-5, MQTT-3.1.2-25].
-            if let Some((entry, settled)) = drop_unsendable(session, conn, shared, now) {
+            if let Some((entry, settled)) =
+                drop_unsendable(session, conn, shared, now, &mut turn.batch)
+            {
                 if is_overdue(settled) {
                     nearby::note_dropped((no, &entry.message), shared, &mut self.timers, now);
                 }
@@ -279,6 +309,9 @@ impl Shard {
                 settle_row(session, &entry, now, &mut turn.batch);
                 left.take(1, 0);
                 continue;
+            }
+            if conn.is_paced() && pacing::holds_back(session, conn, &mut self.timers, now) {
+                break;
             }
             let Some(step) = session.outbound.next_step() else { break };
             match step {
@@ -303,159 +336,6 @@ impl Shard {
             spare.take_back(&mut conn.out);
         }
         is_any_aside
-    }
-
-    pub(in crate::shard) fn handle_puback(
-        &mut self,
-        via: Via,
-        no: SessionNo,
-        packet_id: PacketId,
-        success: bool,
-        now: Now,
-    ) {
-        let Self { sessions, conns, turn, shared, tally, .. } = self;
-        let Some(session) = sessions.get_mut(&no) else { return };
-        if !acknowledges(session, conns, via, packet_id) {
-            workers::handle_puback(self, via.conn, (packet_id, success), now);
-            return;
-        }
-        session.outbound.tell_time(now.mono);
-        // Refused or not, the debt ends: nobody else gets the message [MQTT-4.8.2-6].
-        let settled = match success {
-            true => Settled::Delivered,
-            false => Settled::Dropped(DropReason::Refused),
-        };
-        if let Some(class) = session.outbound.passed(packet_id, AckKind::Puback) {
-            tally.settled_class(settled, class, shared);
-            turn.intake.was_due();
-        } else if let Some(entry) = session.outbound.handle_puback(packet_id) {
-            tally.settled(settled, &session.client, &entry.message, shared);
-            settle_row(session, &entry, now, &mut turn.batch);
-            turn.settled();
-            turn.intake.was_due();
-        } else if workers::handle_puback(self, via.conn, (packet_id, success), now) {
-            return;
-        } else {
-            return self.unexpected_ack(via, no, (AckKind::Puback, packet_id), false, now);
-        }
-        let more = session.outbound.may_send();
-        self.owes_less(no, more, now);
-    }
-
-    pub(in crate::shard) fn handle_pubrec(
-        &mut self,
-        via: Via,
-        no: SessionNo,
-        packet_id: PacketId,
-        success: bool,
-        now: Now,
-    ) {
-        let Self { sessions, conns, shared, tally, .. } = self;
-        let Some(session) = sessions.get_mut(&no) else { return };
-        if !acknowledges(session, conns, via, packet_id) {
-            return self.unexpected_ack(via, no, (AckKind::Pubrec, packet_id), success, now);
-        }
-        session.outbound.tell_time(now.mono);
-        if session.outbound.is_passing(packet_id) {
-            if !success && let Some(class) = session.outbound.passed(packet_id, AckKind::Pubrec) {
-                tally.settled_class(Settled::Dropped(DropReason::Refused), class, shared);
-                let more = session.outbound.may_send();
-                return self.owes_less(no, more, now);
-            }
-            return match success && session.outbound.passed_half(packet_id) {
-                true => self.acknowledge(via, AckKind::Pubrel, packet_id, ReasonCode::Success),
-                false => self.unexpected_ack(via, no, (AckKind::Pubrec, packet_id), success, now),
-            };
-        }
-        match session.outbound.handle_pubrec(packet_id, success) {
-            // The client contradicts its earlier PUBREC, whose PUBREL is on its way.
-            Received::Release if !success => {}
-            Received::Release => {
-                let found = session.outbound.inflight(packet_id);
-                let stored = |found: &&Inflight| {
-                    found.entry.stored.is_stored()
-                        && session.is_durable()
-                        && !Mutation::ReleaseNotStored.is_on()
-                };
-                if let Some(inflight) = found.filter(stored) {
-                    let batch = &mut self.turn.batch;
-                    debts::put_inflight(no, &inflight.entry, packet_id, true, batch);
-                    session.outbound.mark(packet_id);
-                    let promise = self.conns.get(&via.conn).map(|conn| conn.listener.promise);
-                    self.turn
-                        .promise(self.shared.rules.packet_id_promise(promise.unwrap_or_default()));
-                    self.turn.when_durable(Effect::Release { via, packet_id });
-                } else {
-                    self.acknowledge(via, AckKind::Pubrel, packet_id, ReasonCode::Success);
-                }
-            }
-            Received::Refused(entry) => {
-                let settled = Settled::Dropped(DropReason::Refused);
-                self.settle(no, &entry, settled, now);
-                self.pump(no, now);
-                self.note_drained(no, now);
-            }
-            Received::Unknown => {
-                self.unexpected_ack(via, no, (AckKind::Pubrec, packet_id), success, now)
-            }
-        }
-    }
-
-    pub(in crate::shard) fn handle_pubcomp(
-        &mut self,
-        via: Via,
-        no: SessionNo,
-        packet_id: PacketId,
-        now: Now,
-    ) {
-        let Self { sessions, conns, turn, shared, tally, timers, .. } = self;
-        let Some(session) = sessions.get_mut(&no) else { return };
-        if !acknowledges(session, conns, via, packet_id) {
-            return;
-        }
-        session.outbound.tell_time(now.mono);
-        if let Some(class) = session.outbound.passed(packet_id, AckKind::Pubcomp) {
-            tally.settled_class(Settled::Delivered, class, shared);
-            turn.intake.was_due();
-        } else if let Some(entry) = session.outbound.handle_pubcomp(packet_id) {
-            tally.settled(Settled::Delivered, &session.client, &entry.message, shared);
-            settle_row(session, &entry, now, &mut turn.batch);
-            if shared.copies.are_made() && session.entry.is_some() && entry.stored.is_stored() {
-                session.mark_completed(entry.name(), now, &mut turn.batch);
-                if let Some(due) = session.moving.completed_due() {
-                    timers.rearm(&mut session.armed, due, crate::shard::Timer::Session(no));
-                }
-            }
-            turn.settled();
-            turn.intake.was_due();
-        } else {
-            return self.unexpected_ack(via, no, (AckKind::Pubcomp, packet_id), false, now);
-        }
-        let more = session.outbound.may_send();
-        self.owes_less(no, more, now);
-    }
-
-    /// Handles an acknowledgement that completes nothing.
-    ///
-    /// Before MQTT 5.0 the wrong kind for a message in flight is a protocol violation and closes the
-    /// connection [3.1.1 MQTT-4.8.0-1]. Otherwise only a successful PUBREC is answered
-    /// [MQTT-4.3.3-4], so that the client can release the packet id.
-    #[cold]
-    fn unexpected_ack(
-        &mut self,
-        via: Via,
-        no: SessionNo,
-        (kind, packet_id): (AckKind, PacketId),
-        success: bool,
-        now: Now,
-    ) {
-        let Some(session) = self.sessions.get(&no) else { return };
-        let is_v3 = self.conns.get(&via.conn).is_some_and(|conn| !conn.version().is_v5());
-        if is_v3 && session.outbound.is_mismatched(packet_id, kind) {
-            self.disconnect(via.conn, ReasonCode::ProtocolError, now);
-        } else if kind == AckKind::Pubrec && success {
-            self.acknowledge(via, AckKind::Pubrel, packet_id, ReasonCode::PacketIdentifierNotFound);
-        }
     }
 
     /// Ends a debt, and with it its row.
@@ -541,7 +421,16 @@ fn drop_unsendable(
     conn: &Conn,
     shared: &NodeShared,
     now: Now,
+    batch: &mut Batch,
 ) -> Option<(Entry, Settled)> {
-    let settled = undue(conn, session.outbound.front()?, shared, now)?;
+    let entry = session.outbound.front()?;
+    let settled = match undue(conn, entry, shared, now) {
+        Some(settled) => settled,
+        None => {
+            let command = NextCommand::of_entry(entry)?;
+            (!session.takes_command(&command, conn, shared, now, batch))
+                .then_some(Settled::HadAlready)?
+        }
+    };
     session.outbound.drop_front().map(|entry| (entry, settled))
 }

@@ -15,6 +15,7 @@ use super::sealed::SealedLogs;
 use super::senders::Senders;
 use crate::record::will_to_record;
 use crate::rules::order::Tails;
+use crate::shard::delivery::sent_commands::SentCommands;
 use crate::shard::session::{Session, cursor_of};
 use crate::shared::NodeShared;
 
@@ -27,6 +28,7 @@ pub(super) struct Trailer {
     is_disordered: bool,
     had_rival: bool,
     senders: Senders,
+    commands: Option<SentCommands>,
 }
 
 /// A header that has come while the client waits.
@@ -63,6 +65,7 @@ pub(super) fn encode(session: &mut Session, claim: Claim, shared: &NodeShared, n
             is_disordered,
             had_rival,
             senders: session.senders(),
+            commands: session.extras.commands().map(SentCommands::newest),
         },
         frame,
     )
@@ -115,7 +118,13 @@ impl Heard {
 
 impl Session {
     /// Keeps the trailer of a frame until its header is taken in. Returns what follows it.
-    pub(in crate::shard) fn note_trailer(&mut self, segment: Claim, frame: &[u8]) -> Option<Tails> {
+    pub(in crate::shard) fn note_trailer(
+        &mut self,
+        segment: Claim,
+        frame: &[u8],
+        shared: &NodeShared,
+        batch: &mut Batch,
+    ) -> Option<Tails> {
         let is_served = self.moving.claiming().is_none() || self.moving.state.is_deferred();
         let segment = self.moving.segment_mut(segment).filter(|it| it.import.is_asking())?;
         let (trailer, rest) = postcard::take_from_bytes(holders::after_marks(frame)).ok().unzip();
@@ -123,6 +132,10 @@ impl Session {
         segment.had_rival |= segment.trailer.as_ref().is_some_and(|it| it.had_rival);
         let senders = segment.trailer.as_mut().map(|it| std::mem::take(&mut it.senders));
         segment.senders = senders.unwrap_or_default();
+        if let Some(commands) = segment.trailer.as_mut().and_then(|trailer| trailer.commands.take())
+        {
+            self.merge_commands(commands, shared, batch);
+        }
         let tails = rest.and_then(|it| postcard::from_bytes::<Tails>(it).ok());
         Some(tails.unwrap_or_default().late_if(is_served))
     }

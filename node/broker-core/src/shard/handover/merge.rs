@@ -2,7 +2,7 @@
 
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
-use verge_mesh_proto::handover::{EntryState, TransferEntry};
+use verge_mesh_proto::handover::{Cursor, EntryState, TransferEntry};
 use verge_model::{Claim, Class, Epoch, MessageId, Mutation, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Entry, InflightState, OrderKey, Stored, StreamTag};
@@ -22,6 +22,7 @@ use crate::shard::handover::reorder::{Place, is_in_line};
 use crate::shard::session::{Session, order_of};
 use crate::shard::turn::Effect;
 use crate::shared::NodeShared;
+use crate::subscribers::Withheld;
 
 impl Shard {
     /// Takes an entry of an older segment, or says why it is settled at once.
@@ -138,7 +139,13 @@ impl Shard {
             self.take_settled(no, &[name]);
             return Ok(Some(Settled::HadAlready));
         }
+        let is_unjudged =
+            inflight.is_none() && share.is_none() && may_be_unjudged(session, log, transfer.cursor);
         let message = message_from_afar(transfer.message, self.shared.next_message_id())?;
+        if is_unjudged && session.rules_out(&message, QoS::AtLeastOnce) {
+            self.shared.subscribers.count(Withheld::Filter);
+            return Ok(Some(Settled::Discarded));
+        }
         let order = match place {
             Some(Place { behind: true, .. }) => {
                 let seq = self.shared.next_queue_seq();
@@ -340,6 +347,21 @@ fn is_unsubscribed(session: &Session, log: Claim, entry: &TransferEntry) -> bool
         && moves.claiming().is_none()
         && !session.subscriptions.contains_key(topic)
         && !session.wanted().any(wants)
+}
+
+/// Whether an entry may have passed none of the session's expressions: it was gathered from a forward log, or came to
+/// a sealed segment, whose node may be of an earlier release. Expressions that are younger than the segment do not apply:
+/// the entry may have been accepted under earlier ones.
+fn may_be_unjudged(session: &Session, log: Claim, cursor: Cursor) -> bool {
+    let moves = &session.moving;
+    let are_older = || session.entry.as_ref().is_some_and(|entry| !entry.has_selector_after(log));
+    session.extras.selections().is_some()
+        && are_older()
+        && moves.segments.get(&log).is_some_and(|segment| {
+            segment.is_recovered
+                || segment.is_replica
+                || segment.sealed_at < cursor && moves.claiming().is_none()
+        })
 }
 
 /// Whether a session is known to be no member of a group any more.

@@ -34,6 +34,7 @@
 //! | `pull_window` | limits concurrent requests to one node |
 //! | `merge` | merges pulled entries into the session |
 //! | `left_groups` | takes older segments out of groups that the client has left |
+//! | `frames` | routes each frame to its step |
 //! | `last_values` | repeats a retained value after an older one |
 //! | `header` | writes and reads a sealed segment's header |
 //! | `senders` | choose between two packet ids of one outbound QoS 2 message |
@@ -67,6 +68,7 @@ mod doubt_wait;
 pub(super) mod drain;
 mod facade;
 pub(super) mod fence;
+mod frames;
 pub(super) mod header;
 mod held_packets;
 pub mod history;

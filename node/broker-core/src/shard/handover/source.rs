@@ -193,7 +193,7 @@ impl Shard {
         self.will_over(no, client.clone());
         self.note_drained(no, now);
         self.open.remove(&client, no);
-        self.tenants.remove(no);
+        self.tenants.remove(no, now);
         self.importing.remove(&no);
         self.sealed.insert((client, own), no);
         self.shared.leaves.names.seal(no, own.epoch);

@@ -34,6 +34,7 @@ use crate::shard::registry::update::Replica;
 use crate::shard::session::records::Stored;
 use crate::shard::session::will::SessionWill;
 use crate::shard::session::{Ownership, Sealed, Session};
+use crate::shard::subscribe::selecting;
 use crate::shard::turn::deadline::Due;
 
 /// How long the Will of a session that may be another node's by now waits: its homes are told of the
@@ -198,6 +199,10 @@ impl Shard {
         session.timer = record.attention().into();
         session.leave.failures = self.parking.failures();
         session.subscriptions = subscriptions.into_iter().collect();
+        match selecting::load(no, &self.shared) {
+            Ok(loaded) => session.restore_selections(loaded, &mut self.turn.batch),
+            Err(error) => tracing::error!(%error, "a session's selections could not be read"),
+        }
         session.set_detached(on_streams);
         // A session that ends with its connection is not in the registry.
         let is_for_will = self.config.mesh
@@ -214,6 +219,7 @@ impl Shard {
         }
         session.inbound = received.into_iter().filter_map(PacketId::new).collect();
         session.restore_received(received_on_streams.into_iter().filter_map(PacketId::new));
+        session.restore_commands(&self.shared);
         session.moving.restore_receipts(restored.receipts);
         session.moving.restore_segments(&record.open_fragments, now);
         if session.moving.is_importing() && !sealed {
@@ -269,7 +275,7 @@ impl Shard {
         match record.state {
             SessionState::Open => {
                 self.open.insert(&record.client, no);
-                self.tenants.insert(no, record.client.realm(), &self.shared);
+                self.tenants.insert(no, record.client.realm(), &self.shared, now);
             }
             SessionState::Sealed { to, sealed_at } => {
                 session.will_due = Due::NEVER;

@@ -27,6 +27,7 @@ use crate::record::{message_from_record, planned_as, subscription_from_record};
 use crate::retained::RetainedValue;
 use crate::router::Subscriber;
 use crate::router::parts::EXCLUSIVE_PREFIX;
+use crate::selection;
 use crate::shard::Shard;
 use crate::shard::api::{SessionNo, ShardIndex};
 use crate::shard::offline::preload::Ahead;
@@ -167,6 +168,10 @@ pub fn routes<S: Store + ?Sized>(
 ) -> Result<u64, StoreError> {
     let mut bad = 0;
     let mut found = Vec::with_capacity(ROUTES_AT_ONCE);
+    let selections = selection::stored::load(store, None)?.into_iter();
+    let mut selections = std::collections::BTreeMap::from_iter(
+        selections.map(|row| ((row.session, row.filter), row.selection)),
+    );
     for row in store.rows::<SubscriptionKey>(range) {
         let Some((key, record)) = readable(row, &mut bad)? else { continue };
         let session = SessionNo(key.session_no);
@@ -180,6 +185,13 @@ pub fn routes<S: Store + ?Sized>(
         if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX) {
             // Whoever had it has it, even if it is taken.
             let _taken = shared.extensions.exclusive.claim(sole, session);
+        }
+        if !selections.is_empty()
+            && let Some(selection) = selections.remove(&(session, filter.clone()))
+            && selection.merged() == subscriber.options
+        {
+            shared.router.subscribe_selecting(&filter, subscriber, Some(selection));
+            continue;
         }
         found.push((filter, subscriber));
         if found.len() == ROUTES_AT_ONCE {
@@ -284,7 +296,7 @@ impl Shard {
     /// runs.
     pub fn start(&mut self, now: Now) {
         self.holds.started_at = now.mono;
-        self.count_tenants(now);
+        crate::shard::access::quota::start(self, now);
         self.begin_attending(now);
     }
 }

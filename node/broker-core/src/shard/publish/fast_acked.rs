@@ -22,6 +22,7 @@ use crate::shard::access::authorize::Check;
 use crate::shard::api::{ConnId, SessionNo, StreamNo};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::write_publish;
+use crate::shard::delivery::sent_commands::is_command;
 use crate::shard::publish::fast_qos0::{identify, publish_of};
 use crate::shard::publish::{expiry_of, kept_of};
 use crate::topics::Topic;
@@ -51,6 +52,7 @@ impl Shard {
             && topic.interest == Interest::None
             && !self.is_stored(publisher, topic, publish)
             && expiry != Some(0)
+            && !is_command(publish)
             // What is told of a dropped message is what was kept.
             && !self.shared.extensions.events.is_on(EventKind::Dropped)
     }
@@ -127,6 +129,7 @@ impl Shard {
         let is_ready = |conn: &&mut crate::shard::Conn| {
             conn.session().is_some()
                 && conn.streams.is_none()
+                && !conn.is_paced()
                 && conn.out_len() < config.output_bytes_high
         };
         let Some(conn) = conn.filter(is_ready) else { return false };

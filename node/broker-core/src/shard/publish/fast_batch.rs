@@ -20,6 +20,7 @@ use crate::router::Match;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
 use crate::shard::api::{ConnId, SessionNo, StreamNo};
+use crate::shard::connection::Conn;
 use crate::shard::publish::fast_acked::may_lend;
 use crate::topics::{TOPIC_BYTES_MAX, Topic};
 
@@ -78,7 +79,7 @@ impl Shard {
             |policy| {
                 let passes = match policy {
                     // A connection with such a limit has a meter, and so no bursts.
-                    Policy::Size | Policy::Quota => true,
+                    Policy::Size | Policy::Quota | Policy::Rate => true,
                     // Such a topic is not `Topic::is_local_only`, and so has no bursts.
                     Policy::Signature | Policy::Schema => true,
                     // These do not apply to `Origin::Client`.
@@ -136,6 +137,7 @@ impl Shard {
             && found.subscription_ids.is_empty()
             && conn.session().is_some()
             && conn.streams.is_none()
+            && !conn.is_paced()
             && conn.takes_topics_as_they_are()
             && size <= conn.machine.client_packet_bytes_max()
             && self.authz.may_receive(conn, burst.topic, burst.qos.min(found.qos)) == Check::Allow;
@@ -166,7 +168,14 @@ impl Shard {
             QoS::AtLeastOnce | QoS::ExactlyOnce => return None,
         };
         conn.machine.on_packet(now.mono);
-        let Some(kind) = kind else { return Some(burst) };
+        let counted = |conn: &mut Conn, taken: Burst<'a>| {
+            conn.count(|traffic| {
+                traffic.bytes_in += taken.bytes().len() as u64;
+                traffic.messages_in += taken.count as u64;
+            });
+            taken
+        };
+        let Some(kind) = kind else { return Some(counted(conn, burst)) };
         let mut count = 0;
         for packet_id in burst.packets().filter_map(|packet| burst.packet_id(packet)) {
             // Either may be asked again about the one at which this ends.
@@ -183,7 +192,7 @@ impl Shard {
         if count > 0 {
             self.turn.dirty.mark(conn.id, &mut conn.grown, count);
         }
-        burst.first(count)
+        burst.first(count).map(|taken| counted(conn, taken))
     }
 
     fn pass_burst(&mut self, publisher: SessionNo, topic: &Topic, burst: &Burst<'_>) {
@@ -244,6 +253,7 @@ impl Shard {
             count += 1;
         }
         self.tally.passed(qos, class, count);
+        conn.count(|traffic| traffic.messages_out += count as u64);
         conn.grown.note_class(class);
         self.turn.dirty.mark(conn.id, &mut conn.grown, count);
     }

@@ -3,11 +3,12 @@
 
 use bytes::{Bytes, BytesMut};
 use verge_access::Action;
-use verge_model::Class;
+use verge_model::{Class, Now};
 use verge_mqtt_proto::{Encode, InboundPublish, PacketId, Publish, QoS};
 
 use crate::drops::Dropped;
 use crate::ledger::Qos0Drop;
+use crate::meter::property_bytes;
 use crate::router::Match;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
@@ -15,9 +16,11 @@ use crate::shard::connection::Conn;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::connection::vectored_output::is_shared;
 use crate::shard::delivery::encode::write_publish;
+use crate::shard::delivery::pacing::Load;
 use crate::shard::session::Session;
 use crate::shard::turn::counters::Tally;
 use crate::shared::NodeShared;
+use crate::subscribers::Withheld;
 use crate::topics::Topic;
 
 /// A PUBLISH as subscribers without identifiers and aliases get it, encoded once for each level those
@@ -61,6 +64,7 @@ impl Frames {
         let fits = frame.len() <= conn.machine.client_packet_bytes_max();
         if fits {
             conn.out.extend_from_slice(frame);
+            conn.count(|traffic| traffic.messages_out += 1);
         }
         fits
     }
@@ -69,33 +73,39 @@ impl Frames {
 impl Shard {
     /// Sends a QoS 0 message to the sessions of this shard that want it; true if nobody else does.
     #[inline(always)]
-    pub(super) fn pass_on(&mut self, topic: &Topic, inbound: &InboundPublish<'_>) -> bool {
-        if self.authz.is_active() {
-            return self.pass_on_checked(topic, inbound);
+    pub(super) fn pass_on(
+        &mut self,
+        topic: &Topic,
+        inbound: &InboundPublish<'_>,
+        now: Now,
+    ) -> bool {
+        if self.authz.is_active() || self.shared.subscribers.has_rates() {
+            return self.pass_on_checked(topic, inbound, now);
         }
         if topic.matches.locals.len() > 1 {
-            return self.pass_on_to_many(topic, inbound);
+            return self.pass_on_to_many(topic, inbound, now);
         }
-        self.pass_to_each::<false>(topic, inbound)
+        self.pass_to_each::<false>(topic, inbound, now)
     }
 
     /// Not inlined: inside the large caller, the loop spills registers for each subscriber.
     #[inline(never)]
-    fn pass_on_to_many(&mut self, topic: &Topic, inbound: &InboundPublish<'_>) -> bool {
-        self.pass_to_each::<false>(topic, inbound)
+    fn pass_on_to_many(&mut self, topic: &Topic, inbound: &InboundPublish<'_>, now: Now) -> bool {
+        self.pass_to_each::<false>(topic, inbound, now)
     }
 
     #[inline(never)]
-    fn pass_on_checked(&mut self, topic: &Topic, inbound: &InboundPublish<'_>) -> bool {
-        self.pass_to_each::<true>(topic, inbound)
+    fn pass_on_checked(&mut self, topic: &Topic, inbound: &InboundPublish<'_>, now: Now) -> bool {
+        self.pass_to_each::<true>(topic, inbound, now)
     }
 
-    /// Without `CHECKS`, no client has permissions or a mountpoint, and the loop has no code for them.
+    /// Without `CHECKS`, no client has permissions, a mountpoint or a rate, and the loop has no code for them.
     #[inline(always)]
     fn pass_to_each<const CHECKS: bool>(
         &mut self,
         topic: &Topic,
         inbound: &InboundPublish<'_>,
+        now: Now,
     ) -> bool {
         let publish = || publish_of(topic, inbound, QoS::AtMostOnce, None);
         let locals = &topic.matches.locals;
@@ -119,6 +129,16 @@ impl Shard {
                     != Check::Allow
             {
                 self.authz.count_denial(Action::Receive);
+                continue;
+            }
+            let load = || Load {
+                class: topic.rules.class,
+                bytes: topic.name.as_str().len()
+                    + inbound.payload.len()
+                    + inbound.properties.as_deref().map_or(0, property_bytes),
+            };
+            if CHECKS && conn.is_paced() && !conn.takes(load(), None, now) {
+                self.shared.subscribers.count(Withheld::Rate);
                 continue;
             }
             if stream.is_control() {
@@ -157,7 +177,7 @@ impl Shard {
 }
 
 /// A client's PUBLISH as a subscriber gets it.
-#[inline]
+#[inline(always)]
 pub(super) fn publish_of<'a>(
     topic: &'a Topic,
     inbound: &InboundPublish<'a>,

@@ -34,7 +34,7 @@ pub(super) fn answer(
     let client_id = shard.sessions.get(&no).map(|session| logged(&session.client.client_id));
     let response = match refusal {
         Refusal::TooLarge => Response::Disconnect(ReasonCode::PacketTooLarge, refusal),
-        Refusal::Quota => Response::TryLater,
+        Refusal::Quota | Refusal::Rate => Response::TryLater,
         Refusal::Unmountable => Response::Code(ReasonCode::TopicNameInvalid),
         Refusal::Banned
         | Refusal::Reserved

@@ -21,6 +21,7 @@ use crate::shard::access::provenance::Provenance;
 use crate::shard::api::ConnId;
 use crate::shard::publish::{Source, refusal};
 use crate::shard::turn::Effect;
+use crate::usage::Amount;
 
 impl Shard {
     /// Whether a full work queue refuses a message. A 3.1.1 client can only be disconnected, so its
@@ -94,7 +95,13 @@ impl Shard {
         (run.publisher, run.verified) =
             (publisher, verdict.map(|it| (message.payload.clone(), it)));
         run.message(message, sender);
-        let Outcome { plans, stored, promise } = run.outcome;
+        let Outcome { plans, stored, promise, actions } = run.outcome;
+        if actions > 0 && self.shared.realms.is_metered() {
+            match from.and_then(|(id, _)| self.conns.get(&id)?.usage()) {
+                Some(usage) => usage.account.add(Amount::RuleActions, actions),
+                None => self.shared.realms.charge(&message.publisher, Amount::RuleActions, actions),
+            }
+        }
         plan.stored |= stored;
         self.turn.promise(promise.unwrap_or(verge_storage::Promise::Memory));
         plans
@@ -148,6 +155,7 @@ impl Shard {
     /// Runs the rules for the events of this turn.
     #[cold]
     pub(in crate::shard) fn run_event_rules(&mut self, now: Now) {
+        self.tally.events.0.append(&mut self.planner.withheld().0);
         // What rules publish can end a connection, which is another event.
         while !self.tally.events.0.is_empty() {
             let events = std::mem::take(&mut self.tally.events.0);
@@ -191,12 +199,16 @@ Err(cause) => tracing::warn!(source = &**source.text(), %cause, "a bridged messa
         if self.shutting_down {
             return custody.0(false);
         }
-        let mut is_taken = false;
+        let (mut is_taken, mut actions) = (false, 0);
         let stored = self.with_run(now, |run| {
             run.publisher = author.map(Publisher::named);
             run.mark_rows_of(author.cloned());
             is_taken = run.outputs(&function, effects, callers);
+            actions = run.outcome.actions;
         });
+        if let Some(author) = author {
+            self.shared.realms.charge(author, Amount::RuleActions, actions);
+        }
         if stored { self.turn.when_durable(Effect::Custody(custody)) } else { custody.0(is_taken) }
     }
 
@@ -206,7 +218,7 @@ Err(cause) => tracing::warn!(source = &**source.text(), %cause, "a bridged messa
         let mut run =
             Run::new((&self.shared, &active), &mut self.planner, &mut self.turn.batch, now);
         work(&mut run);
-        let Outcome { plans, stored, promise } = run.outcome;
+        let Outcome { plans, stored, promise, .. } = run.outcome;
         if stored {
             self.turn.promise(promise.unwrap_or_default().max(self.config.promise));
         }

@@ -188,18 +188,29 @@ impl Shard {
         let Some(session) = self.sessions.get(&no).filter(|session| !session.is_sealed()) else {
             return;
         };
-        // What is owed to a client that is away waits for it, up to the bound.
-        let Some(conn) = session.conn else { return };
-        let (how, due) =
-            match self.is_silent(session, longest, now) && !self.awaits_disk(session, now) {
-                true => (Slow::GivenUp, now.mono + GIVEN_UP),
-                false => (Slow::Awaited, now.mono + longest),
-            };
+        // What is owed to a client that is away or paced waits for it, up to the bound. A paced one is listed only
+        // so that its groups prefer other members.
+        let is_paced = self.is_paced(session);
+        let Some(conn) = session.conn.filter(|_| !is_paced || session.groups().next().is_some())
+        else {
+            return;
+        };
+        let (how, due) = match is_paced
+            || self.is_silent(session, longest, now) && !self.awaits_disk(session, now)
+        {
+            true => (Slow::GivenUp, now.mono + GIVEN_UP),
+            false => (Slow::Awaited, now.mono + longest),
+        };
         self.holds.slow.insert(no, (how, due));
         self.holds.lags.insert(no, Lag { since: now.mono, queued: session.outbound.len() });
         self.timers.set(due, Timer::Slow(no));
         self.shared.router.pressure().set(no, how);
         self.free(conn);
+    }
+
+    /// Whether a session has a delivery rate, so that its queue says nothing of its client.
+    pub(super) fn is_paced(&self, session: &Session) -> bool {
+        session.conn.and_then(|id| self.conns.get(&id)).is_some_and(|conn| conn.is_paced())
     }
 
     /// Whether a client has left a message unacknowledged for so long. Who is held cannot be heard.

@@ -5,7 +5,7 @@
 //! | is making progress | messages wait in the store |
 //! | is a sealed segment, whose client another node serves | the same |
 //! | has the policy [`reject`](super::reject) | the same, and publishers are refused |
-//! | is absent or stuck | the new message is dropped, or the oldest of the least important |
+//! | is absent, stuck or paced | the new message is dropped, or the oldest of the least important |
 //!
 //! Expired messages make room first. The shard looks for them at most once a second, and only *at hand*:
 //! in memory and in one page of the store. A connection that has yet to acknowledge anything may exceed its
@@ -144,7 +144,9 @@ impl Shard {
 
     /// Whether a full queue takes this message, because its client is catching up or about to.
     fn may_exceed(&mut self, no: SessionNo, entry: &Entry, now: Now) -> bool {
-        let Some(session) = self.sessions.get(&no) else { return false };
+        let Some(session) = self.sessions.get(&no).filter(|session| !self.is_paced(session)) else {
+            return false;
+        };
         let (queue, full) = (&*session.outbound, self.holds.full.entry(no).or_default());
         full.note_progress(queue);
         let is_acknowledging = now.mono < full.progress_until;

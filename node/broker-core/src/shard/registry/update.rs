@@ -26,6 +26,7 @@ use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo};
 use crate::shard::offline::restored::{read_subscriptions, readable};
 use crate::shard::session::Session;
+use crate::shard::subscribe::selecting;
 use crate::shard::turn::Effect;
 
 /// Up to so many subscriptions are put with every change: an entry of some kilobytes.
@@ -146,12 +147,17 @@ impl Session {
         if unsaid.is_empty() {
             return;
         }
+        let mut replaced = replica.entry.selectors();
+        replaced.retain(|selector| unsaid.contains(selector.subscription.filter.as_str()));
         let change = |filter: &TopicFilter| {
             let kept = self.kept(filter);
             kept.map(|(kept, on_stream)| subscription_to_entry(filter, &kept, on_stream))
         };
-        let changes: BTreeMap<_, _> =
+        let mut changes: BTreeMap<_, _> =
             unsaid.iter().map(|filter| (filter.as_str().to_owned(), change(filter))).collect();
+        changes.extend(replaced.into_iter().map(|selector| (selector.into_member().filter, None)));
+        let selectors = unsaid.iter().flat_map(|filter| self.selector_entries(filter));
+        changes.extend(selectors.map(|member| (member.filter.clone(), Some(member))));
         if let Some(replica) = &mut self.entry {
             let anew = std::mem::take(&mut replica.anew).into_iter();
             let gone: BTreeMap<_, _> = anew.map(|it| (it.as_str().to_owned(), None)).collect();
@@ -264,6 +270,7 @@ impl Shard {
                 Session::new(no, client.clone(), header.claim, expiry, version, &self.config);
             let (subscriptions, on_streams) = read_subscriptions(store, no.0, &mut bad)?;
             session.subscriptions = subscriptions.into_iter().collect();
+            session.restore_selections(selecting::load(no, &shared)?, &mut self.turn.batch);
             session.set_detached(on_streams);
             session.entry = self.restored_entry(header, &session);
             let stored = session.entry.as_ref().map(|replica| replica.entry());

@@ -69,7 +69,7 @@ impl Shard {
         }
         if self.shared.realms.has_older_sessions() && session.client.realm().is_none() {
             let realm = self.conns.get(&pending.conn).and_then(|conn| conn.realm());
-            note_realm(session, (realm, !session_present), &mut self.tenants, &self.shared);
+            note_realm(session, (realm, !session_present), &mut self.tenants, &self.shared, now);
         }
         if durable || was_durable {
             self.turn.put_session(session);
@@ -143,6 +143,7 @@ impl Shard {
         conn.meter = Meter::of(conn, &config.terms, config.packet_bytes_max, now.mono);
         conn.phase = Phase::Serving(no);
         conn.connected_at = now.wall;
+        conn.count_from(now);
         let receive_maximum = conn.machine.client_receive_maximum().min(config.inflight_max);
         session.outbound.connected(receive_maximum);
         if config.mesh {
@@ -158,6 +159,9 @@ impl Shard {
             id,
             crate::keep_alive::KeepAliveMail::Connected,
         );
+        if self.shared.subscribers.has_rates() {
+            crate::shard::delivery::pacing::begin(self, id, session_present, now);
+        }
         self.wake_local(no);
         self.set_online(no, true);
         self.shared.counters.connect_accepted(1);

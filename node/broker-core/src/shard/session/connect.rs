@@ -291,7 +291,7 @@ impl Shard {
         session.pending = Some(Box::new(pending));
         self.turn.put_session(&mut session);
         self.open.insert(&session.client, no);
-        self.tenants.insert(no, session.client.realm(), &self.shared);
+        self.tenants.insert(no, session.client.realm(), &self.shared, now);
         self.shared.hold_session(no, &session.client);
         self.sessions.insert(Box::new(session));
         self.shared.counters.handover_started(1);
@@ -316,6 +316,9 @@ impl Shard {
             session.doubt_entry();
             let filters: Vec<_> = session.subscriptions.keys().cloned().collect();
             session.subscriptions.clear();
+            for filter in &filters {
+                session.set_selection(filter, None, &self.shared, &mut self.turn.batch);
+            }
             if let Some(streams) = &mut session.streams {
                 streams.detached.clear();
             }
@@ -369,7 +372,7 @@ impl Shard {
             self.turn.outputs.push_back(Output::Hub(HubMail::Begun(begun)));
         }
         self.open.insert(&session.client, no);
-        self.tenants.insert(no, session.client.realm(), &self.shared);
+        self.tenants.insert(no, session.client.realm(), &self.shared, now);
         self.shared.hold_session(no, &session.client);
         self.sessions.insert(Box::new(session));
         self.attach(no, pending, false, now);

@@ -34,7 +34,7 @@ impl Shard {
         let Some(conn) = self.conns.get(&id) else { return };
         let (phase, client) = (conn.phase, conn.client.clone());
         self.turn.lost();
-        self.drop_connection(id, false);
+        self.drop_connection(id, false, now);
         match phase {
             Phase::Fresh | Phase::Authenticating => {}
             Phase::Serving(no) => self.detach(no, id, true, now),
@@ -71,7 +71,7 @@ impl Shard {
         self.raise_disconnected(id, "normal", now);
         self.event_disconnected(id, "normal", now);
         self.turn.left();
-        self.drop_connection(id, true);
+        self.drop_connection(id, true, now);
         self.detach(no, id, true, now);
     }
 
@@ -226,7 +226,7 @@ impl Shard {
         match session.ownership {
             Ownership::Open => {
                 self.open.remove(&session.client, no);
-                self.tenants.remove(no);
+                self.tenants.remove(no, now);
                 // Its homes may forget it, unless somebody claimed it beyond us.
                 if let Some(replica) = session.entry.take() {
                     self.ended.note(&session.client, session.claim);
@@ -350,6 +350,7 @@ impl Shard {
             // again, or ends: the client has done nothing wrong.
             self.send_away(conn, now);
         }
+        crate::shard::access::metering::shut_down(self, now);
     }
 
     /// The promise for state that belongs to no listener.

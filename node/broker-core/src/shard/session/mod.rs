@@ -22,6 +22,7 @@
 mod abandoned;
 mod attach;
 pub(super) mod connect;
+mod extras;
 pub(super) mod index;
 mod lifecycle;
 pub(super) mod outbound;
@@ -30,7 +31,6 @@ mod subscriptions;
 pub(super) mod takeover;
 pub(super) mod will;
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -103,9 +103,7 @@ pub(crate) struct Session {
     pub(crate) ownership: Ownership,
     /// What it keeps while logs of it are on their way.
     pub(crate) moving: Moving,
-    /// Messages settled in the last moments; kept where another node might take the session.
-    #[allow(clippy::box_collection, reason = "a session that nothing was settled of has a word")]
-    settled: Option<Box<VecDeque<(UnixMillis, MessageId)>>>,
+    pub(in crate::shard) extras: extras::Extras,
     /// The timer that stands for this session.
     pub(crate) armed: Due,
     /// What is stored of it.
@@ -162,7 +160,7 @@ impl Session {
             inbound: Inbound::default(),
             ownership: Ownership::Open,
             moving: Moving::default(),
-            settled: None,
+            extras: <_>::default(),
             armed: Due::NEVER,
             stored: Stored::default(),
             timer: Moment::NONE,
@@ -241,7 +239,7 @@ impl Session {
     /// From now on messages are remembered: a log that may hold copies of them is merged.
     pub(crate) fn remember_from(&mut self, now: Now) {
         if !self.moving.remembers() {
-            let settled = self.settled.iter().flat_map(|all| all.iter()).map(|(_, id)| *id);
+            let settled = self.extras.settled().into_iter().flatten().map(|(_, id)| *id);
             let owed = self.outbound.after(OrderKey::default());
             let owed = owed.map(|(entry, _)| entry.name());
             self.moving.remember(settled.clone().chain(owed), now.mono);
@@ -252,7 +250,7 @@ impl Session {
     /// Remembers that a message was settled a moment ago.
     pub(crate) fn note_settled(&mut self, id: MessageId, wall: UnixMillis) {
         self.forget_settled(wall, SETTLED_AGE);
-        let settled = self.settled.get_or_insert_default();
+        let settled = &mut self.extras.change().settled;
         if settled.len() == SETTLED_MAX {
             settled.pop_front();
         }
@@ -266,7 +264,7 @@ impl Session {
     pub(crate) fn over(&self) -> Vec<MessageId> {
         let owed: FxHashSet<MessageId> =
             self.outbound.after(OrderKey::default()).map(|(entry, _)| entry.name()).collect();
-        let settled = self.settled.iter().flat_map(|all| all.iter()).map(|(_, id)| *id);
+        let settled = self.extras.settled().into_iter().flatten().map(|(_, id)| *id);
         // What is only in the store may be any of them.
         let knows_all = self.outbound.is_recalled();
         let seen = self.moving.all_seen().filter(|id| knows_all || self.moving.is_completed(*id));
@@ -298,7 +296,8 @@ impl Session {
     pub(in crate::shard) fn tidy(&mut self, shared: &NodeShared, now: Now) {
         // A new owner may hold a replica's stale QoS 2 messages until it hears from this node.
         let has_qos2 = || self.subscriptions.iter().any(|(_, it)| it.qos == QoS::ExactlyOnce);
-        let may_be_doubted = self.settled.is_some() && shared.copies.are_made() && has_qos2();
+        let may_be_doubted =
+            self.extras.settled().is_some() && shared.copies.are_made() && has_qos2();
         let age = if may_be_doubted { shared.doubt.limit } else { SETTLED_AGE };
         self.forget_settled(now.wall, age.max(SETTLED_AGE));
         self.moving.tidy();
@@ -307,16 +306,22 @@ impl Session {
     /// Whether its rows say all that is known of it, once they are written.
     pub(in crate::shard) fn is_on_disk(&self) -> bool {
         let told = self.entry.as_ref().is_none_or(|replica| replica.is_said());
-        self.settled.is_none() && self.streams.is_none() && self.outbound.is_stored() && told
+        self.extras.settled().is_none()
+            && self.streams.is_none()
+            && self.outbound.is_stored()
+            && told
     }
 
     fn forget_settled(&mut self, wall: UnixMillis, age: Duration) {
-        let Some(settled) = &mut self.settled else { return };
+        if self.extras.settled().is_none() {
+            return;
+        }
+        let settled = &mut self.extras.change().settled;
         while settled.front().is_some_and(|(at, _)| wall.since(*at) > age) {
             settled.pop_front();
         }
         if settled.is_empty() {
-            self.settled = None;
+            self.extras.shrink();
         }
     }
 

@@ -1,10 +1,12 @@
 //! Automatic subscriptions, which every client gets when it connects.
 
 use verge_model::Now;
-use verge_mqtt_proto::RetainHandling;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
+use verge_mqtt_proto::{RetainHandling, TopicFilter};
 
+use super::selecting::{self, Slot};
 use crate::extension::counts::Counted;
+use crate::selection::Request;
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, SessionNo};
 
@@ -19,27 +21,36 @@ impl Shard {
         }
         let Some(facts) = self.facts(id) else { return };
         let extensions = &self.shared.extensions;
+        let has_expressions = self.shared.subscribers.has_expressions();
         let wanted = extensions.auto_subscribe.iter().filter_map(|auto| {
-            let filter = auto.filter_for(&facts).and_then(|it| self.mounted_filter(id, it).ok());
+            let filter = auto.text_for(&facts, has_expressions).and_then(|whole| {
+                let request = Request::of(&whole, has_expressions && auto.has_expression()).ok()?;
+                let filter =
+                    self.mounted_filter(id, TopicFilter::parse(request.filter).ok()?).ok()?;
+                Some((filter, request.selector().ok()?))
+            });
             if filter.is_none() {
                 extensions.counts.add(Counted::AutoSubscribeSkipped);
             }
+            let (filter, selector) = filter?;
             Some((
-                crate::shard::workers::membership::to_subscribe(self, id, filter?),
+                crate::shard::workers::membership::to_subscribe(self, id, filter),
+                selector,
                 auto.subscription,
             ))
         });
         let wanted: Vec<_> = wanted.collect();
         let mut retained = Vec::new();
         let mut changed = false;
-        for (filter, asked) in wanted {
+        for (filter, selector, asked) in wanted {
             let Some(session) = self.sessions.get(&no) else { return };
             if session.subscriptions.contains_key(&filter) {
                 continue;
             }
-            let qos = asked.qos.min(self.config.qos_max);
+            let qos = asked.qos.min(selector.qos_max(self.config.qos_max));
             let subscription = Subscription { qos, ..asked };
-            if self.add_subscription(no, StreamTag::CONTROL, &filter, subscription, now).is_err() {
+            let slot = Slot { no, tag: StreamTag::CONTROL, filter: &filter };
+            if selecting::subscribe(self, slot, selector, subscription, now).is_err() {
                 continue;
             }
             changed = true;

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use verge_model::Now;
-use verge_mqtt_proto::{ReasonCode, SubscriptionOptions, SubscriptionRequest, TopicFilter};
+use verge_mqtt_proto::{ReasonCode, SubscriptionOptions, SubscriptionRequest};
 
 use crate::shard::subscribe::Answer;
 use crate::shard::{Shard, Timer};
@@ -60,7 +60,7 @@ impl Shard {
         // MQTT 5.0 refuses such a filter with a reason code. Earlier versions must close the
         // connection, and no filter of the packet takes effect [3.1.1 MQTT-4.8.0-1].
         let is_v3 = self.conns.get(&via.conn).is_some_and(|conn| !conn.version().is_v5());
-        if is_v3 && requests().any(|request| TopicFilter::is_malformed(request.filter)) {
+        if is_v3 && requests().any(|request| self.is_malformed(request.filter, answer.subscribes)) {
             self.disconnect(via.conn, ReasonCode::TopicFilterInvalid, now);
             return true;
         }

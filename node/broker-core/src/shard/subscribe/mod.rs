@@ -14,6 +14,10 @@
 //! | `entering` | sends the retained messages that a moving circle reaches |
 //! | `needs` | what clients need beyond the unit's range |
 //! | `dormant` | `$local` subscriptions whose client has not connected here |
+//! | `replay_pace` | holds retained messages and their client to each other's pace |
+//! | `selecting` | subscriptions that want only some of their filter's messages |
+//! | `other_reading` | subscriptions that were made where `?` or `$every/` meant something else |
+//! | `routes` | keeps the router and other nodes in step |
 //! | `retained` | sends retained messages to new subscriptions |
 
 mod auto;
@@ -22,7 +26,11 @@ pub(super) mod dormant;
 mod entering;
 pub(super) mod nearby;
 pub(super) mod needs;
+mod other_reading;
+pub(super) mod replay_pace;
 pub(super) mod retained;
+mod routes;
+pub(super) mod selecting;
 
 use bytes::BytesMut;
 use verge_mesh_proto::internal::Unsubscribed;
@@ -38,11 +46,13 @@ use verge_mqtt_proto::{
 use std::borrow::Cow;
 use std::num::NonZeroU32;
 
+use self::selecting::Slot;
 use crate::extension::counts::Counted;
 use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts, NEAR_PREFIX};
+use crate::selection::Request;
 use crate::shard::Shard;
 use crate::shard::access::consent;
-use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
+use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::connection::reason_strings;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::connection::streams::unsubscribed;
@@ -146,16 +156,7 @@ impl Shard {
                 answer.retained.extend(wants);
                 code
             } else {
-                match self.asked(via.conn, request.filter) {
-                    Ok(filter) if !filter.as_str().starts_with('$') => {
-                        self.unsubscribe_one(no, tag, &filter, now)
-                    }
-                    Ok(filter) => {
-                        let filter = membership::to_unsubscribe(self, (via.conn, no), filter);
-                        self.unsubscribe_one(no, tag, &filter, now)
-                    }
-                    Err(_) => ReasonCode::TopicFilterInvalid,
-                }
+                self.unsubscribe_asked(via, no, tag, request.filter, now)
             };
             if code.is_error() {
                 self.shared.counters.subscription_refused(code.name());
@@ -167,6 +168,37 @@ impl Shard {
         if let Some(conn) = self.conns.get_mut(&via.conn) {
             conn.replay.is_long = true;
             conn.replay.has_removed &= !answer.subscribes;
+        }
+    }
+
+    /// One filter of an UNSUBSCRIBE.
+    fn unsubscribe_asked(
+        &mut self,
+        via: Via,
+        no: SessionNo,
+        tag: StreamTag,
+        text: &str,
+        now: Now,
+    ) -> ReasonCode {
+        let has_expressions = self.shared.subscribers.has_expressions();
+        let asked = Request::of(text, has_expressions);
+        let is_split = asked.is_ok_and(|asked| asked.filter.len() < text.len()) || asked.is_err();
+        if is_split && other_reading::end_literal(self, via.conn, tag, text, now) {
+            return ReasonCode::Success;
+        }
+        let resolved = asked.map(|asked| (self.resolved(via.conn, asked.filter), asked));
+        let code = match resolved {
+            Ok((Ok(mut filter), Request { every_millis, .. })) => {
+                if filter.as_str().starts_with('$') {
+                    filter = membership::to_unsubscribe(self, (via.conn, no), filter);
+                }
+                selecting::unsubscribe(self, Slot { no, tag, filter: &filter }, every_millis, now)
+            }
+            Ok((Err(_), _)) | Err(_) => ReasonCode::TopicFilterInvalid,
+        };
+        match code == ReasonCode::Success || has_expressions {
+            true => code,
+            false => other_reading::end_selecting(self, via.conn, tag, text, now).unwrap_or(code),
         }
     }
 
@@ -198,10 +230,10 @@ impl Shard {
         subscription_id: Option<u32>,
         now: Now,
     ) -> (ReasonCode, Option<(TopicFilter, Subscription)>) {
-        let filter = match self.asked(via.conn, request.filter) {
-            Ok(filter) => membership::to_subscribe(self, via.conn, filter),
-            Err(_) => return (ReasonCode::TopicFilterInvalid, None),
+        let Some((filter, selector)) = self.asked(via.conn, request.filter) else {
+            return (ReasonCode::TopicFilterInvalid, None);
         };
+        let filter = membership::to_subscribe(self, via.conn, filter);
         if membership::may_name_unknown_queue(self, via.conn, &filter) {
             return (ReasonCode::ImplementationSpecificError, None);
         }
@@ -236,14 +268,23 @@ impl Shard {
         let conn = self.conns.get(&via.conn);
         let is_bridge = conn.is_some_and(|conn| conn.machine.client_is_bridge());
         let subscription = Subscription {
-            qos: options.qos.min(self.config.qos_max),
+            qos: options.qos.min(selector.qos_max(self.config.qos_max)),
             // On a shared subscription it would be a Protocol Error [MQTT-3.8.3-4].
             no_local: options.no_local || (is_bridge && filter.share().is_none()),
             retain_as_published: options.retain_as_published || is_bridge,
             retain_handling: options.retain_handling,
             id: subscription_id.and_then(NonZeroU32::new),
         };
-        let existed = match self.add_subscription(no, tag, &filter, subscription, now) {
+        if !selector.is_plain() {
+            other_reading::end_literal(self, via.conn, tag, request.filter, now);
+        }
+        let existed = match selecting::subscribe(
+            self,
+            Slot { no, tag, filter: &filter },
+            selector,
+            subscription,
+            now,
+        ) {
             Ok(existed) => existed,
             Err(code) => return (code, None),
         };
@@ -281,6 +322,20 @@ impl Shard {
             let brought = || session.wanted().cloned().collect();
             self.shared.arrivals.wants_more(no, brought, &mut self.turn.batch);
         }
+        let existed = self.set_subscription(no, tag, filter, subscription, now);
+        self.event_subscription(no, filter, Some(subscription.qos), now);
+        Ok(existed)
+    }
+
+    /// The same, without checks and events.
+    fn set_subscription(
+        &mut self,
+        no: SessionNo,
+        tag: StreamTag,
+        filter: &TopicFilter,
+        subscription: Subscription,
+        now: Now,
+    ) -> bool {
         let existed = if tag.is_control() {
             self.subscribe_on_control(no, filter, subscription)
         } else {
@@ -289,8 +344,7 @@ impl Shard {
         if self.config.mesh {
             self.record_change(no, filter, Change::Subscribed, now);
         }
-        self.event_subscription(no, filter, Some(subscription.qos), now);
-        Ok(existed)
+        existed
     }
 
     /// Whether a session has as many subscriptions as it may, and this would be one more.
@@ -310,7 +364,9 @@ impl Shard {
     /// a client gets: they cost memory, and each publication that meets them time.
     fn is_one_too_long(&mut self, id: ConnId, no: SessionNo, filter: &TopicFilter) -> bool {
         let levels = |text: &str| 1 + text.bytes().filter(|byte| *byte == b'/').count();
-        let is_long = |text: &str| text.len() > LONG_BYTES || levels(text) > LONG_LEVELS;
+        let is_long = |text: &str| {
+            text.len() > LONG_BYTES || text.len() >= LONG_LEVELS && levels(text) > LONG_LEVELS
+        };
         if !is_long(filter.as_str()) {
             return false;
         }
@@ -344,109 +400,6 @@ impl Shard {
         self.store_subscription(no, filter);
         self.route(no, StreamTag::CONTROL, filter, subscription);
         existed
-    }
-
-    /// Puts a subscription into the router, and tells other nodes of a new route.
-    pub(in crate::shard) fn route(
-        &mut self,
-        no: SessionNo,
-        tag: StreamTag,
-        filter: &TopicFilter,
-        subscription: Subscription,
-    ) {
-        let Some(subscriber) = self.subscriber(no, tag, filter, subscription) else { return };
-        let is_local = dormant::is_local(filter);
-        if is_local
-            && !subscriber.online
-            && (self.unvisited.contains(no) || dormant::is_marked(self.shared.store(), no, filter))
-        {
-            return dormant::mark(no, filter, &mut self.turn.batch);
-        }
-        self.note_circle(no, filter);
-        if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX) {
-            // A session that was restored, or comes from another node, has it even if it is taken.
-            let _taken = self.shared.extensions.exclusive.claim(sole, no);
-        }
-        if filter.as_str().starts_with(NEAR_PREFIX) {
-            self.begin_following(no);
-        }
-        if self.shared.work.is_on() && filter.share().is_some() {
-            membership::review_later(self, no);
-        }
-        let outcome = self.shared.router.subscribe(filter, subscriber);
-        if is_local && !outcome.existed && self.config.mesh {
-            dormant::unmark(no, filter, &mut self.turn.batch);
-        }
-        if self.config.mesh
-            && let Some(route) = outcome.advertise.or_else(|| group(filter))
-        {
-            self.turn.outputs.push_back(Output::Hub(HubMail::AddRoute(route)));
-        }
-    }
-
-    /// Takes a subscription out of the router, and tells other nodes of a route that ended.
-    pub(in crate::shard) fn unroute(
-        &mut self,
-        no: SessionNo,
-        tag: StreamTag,
-        filter: &TopicFilter,
-    ) {
-        if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX) {
-            self.shared.extensions.exclusive.release(sole, no);
-        }
-        if self.shared.work.is_on() && filter.share().is_some() {
-            membership::review_later(self, no);
-        }
-        let outcome = self.shared.router.unsubscribe(filter, no, tag);
-        if !outcome.existed && dormant::is_local(filter) {
-            dormant::unmark(no, filter, &mut self.turn.batch);
-        }
-        self.note_circle(no, filter);
-        if self.config.mesh
-            && let Some(route) = outcome.withdraw.or_else(|| group(filter))
-        {
-            self.turn.outputs.push_back(Output::Hub(HubMail::RemoveRoute(route)));
-        }
-    }
-
-    fn note_circle(&mut self, no: SessionNo, filter: &TopicFilter) {
-        if needs::is_encircled(filter)
-            && let Some(id) = self.sessions.get(&no).and_then(|session| session.conn)
-        {
-            self.needs.note_change(id);
-        }
-    }
-
-    /// A client has connected here, which is what its `$local` subscriptions mean from now on.
-    pub(in crate::shard) fn wake_local(&mut self, no: SessionNo) {
-        self.unvisited.remove(no);
-        let Some(session) = self.sessions.get(&no).filter(|_| self.config.mesh) else { return };
-        let local = session.subscriptions.iter().filter(|(filter, _)| dormant::is_local(filter));
-        for (filter, options) in Vec::from_iter(local.map(|(it, options)| (it.clone(), *options))) {
-            self.route(no, StreamTag::CONTROL, &filter, options);
-        }
-    }
-
-    /// Tells the groups of a session, here and at other nodes, whether its client is connected.
-    pub(in crate::shard) fn set_online(&mut self, no: SessionNo, online: bool) {
-        let Some(session) = self.sessions.get(&no) else { return };
-        self.shared.router.set_online(no, session.groups(), online);
-        for group in session.groups().filter(|_| self.config.mesh) {
-            self.turn.outputs.push_back(Output::Hub(HubMail::AddRoute(group.clone())));
-        }
-        if self.shared.work.is_on() && session.groups().next().is_some() {
-            membership::review_later(self, no);
-        }
-    }
-
-    /// The session is another node's: what it wants of its own node is not published here any more.
-    pub(in crate::shard) fn leave_local(&mut self, no: SessionNo) {
-        let Some(session) = self.sessions.get(&no) else { return };
-        for filter in session.filters() {
-            if FilterParts::of(filter.as_str()).is_local() {
-                self.unroute(no, StreamTag::CONTROL, &filter);
-            }
-        }
     }
 
     /// Ends shared subscriptions that the session's client may no longer have.
@@ -543,10 +496,4 @@ impl Shard {
             self.write_raw(via, &packet);
         }
     }
-}
-
-/// The filter, if it names a group. The hub checks a group's
-/// [presence](crate::router::presence) after every change of a member, not only the first and last.
-fn group(filter: &TopicFilter) -> Option<TopicFilter> {
-    filter.share().map(|_| filter.clone())
 }

@@ -30,20 +30,17 @@ use crate::mail::{ShardAction, ToHub};
 use crate::retained::{Page, RetainedValue};
 use crate::router::narrow::Narrow;
 use crate::router::parts::FilterParts;
-use crate::shard::api::{ConnId, Delivery, Output, SessionNo};
+use crate::shard::api::{Delivery, SessionNo};
 use crate::shard::turn::Effect;
 use crate::shard::{Shard, Timer};
+use crate::subscribers::Withheld;
 
 /// Retained messages sent at once for a SUBSCRIBE, whatever its filters. A client that was owed so many
 /// is not read from for a moment.
-const REPLAYED_AT_ONCE_MAX: usize = 1_000;
+pub(super) const REPLAYED_AT_ONCE_MAX: usize = 1_000;
 
 /// As many, while some are sent in turn already, or messages go through the node.
 const REPLAYED_BESIDE_OTHERS: usize = 64;
-
-/// For each this many, a millisecond: a shard queues ten times as many, so that most of its time is
-/// left to others.
-const REPLAYED_PER_MILLI: usize = 100;
 
 /// To look at so many levels of topics takes as long as to send a message.
 const STEPS: usize = 8;
@@ -56,9 +53,6 @@ const LOOK_AGAIN: Duration = Duration::from_millis(1);
 
 /// The longest of those.
 const LOOK_AGAIN_MAX: Duration = Duration::from_secs(1);
-
-/// Most QoS 0 messages that wait for a client to read those before them.
-const WAITING_MAX: usize = 10_000;
 
 /// Who is still to be sent retained messages.
 #[derive(Debug, Default)]
@@ -126,43 +120,6 @@ struct Share {
 impl Share {
     fn of(left: usize) -> Self {
         Self { left, owed: 0, waits: 0 }
-    }
-}
-
-/// What a connection's SUBSCRIBEs asked for, and other long work of its client.
-#[derive(Debug, Default)]
-pub(in crate::shard) struct Replay {
-    /// Retained messages at QoS 0 that found the client's output full, oldest first. They are there
-    /// already, so that a client that reads at its own pace gets them all.
-    #[allow(
-        clippy::box_collection,
-        reason = "a connection that waits for nothing has a word of it"
-    )]
-    waiting: Option<Box<VecDeque<Delivery>>>,
-    /// Retained messages since the last pause; less than twice [`REPLAYED_AT_ONCE_MAX`].
-    count: u32,
-    /// Whether what the client says next waits.
-    pub(in crate::shard) paused: bool,
-    /// See [`Shard::take_is_long`].
-    pub(in crate::shard) is_long: bool,
-    /// Whether the client has removed a retained message since its last SUBSCRIBE.
-    pub(in crate::shard) has_removed: bool,
-}
-
-impl Replay {
-    /// Whether a retained message at QoS 0 must wait for others before it.
-    pub(in crate::shard) fn is_waiting(&self) -> bool {
-        self.waiting.is_some()
-    }
-
-    /// Lets a message wait for the client to read; false if there is no room.
-    pub(in crate::shard) fn wait(&mut self, delivery: &Delivery) -> bool {
-        let waiting = self.waiting.get_or_insert_default();
-        let has_room = waiting.len() < WAITING_MAX;
-        if has_room {
-            waiting.push_back(delivery.clone());
-        }
-        has_room
     }
 }
 
@@ -382,9 +339,21 @@ impl Shard {
             let message = |id| self.shared.warnings().replay(id, &of.0, to, now);
             messages.splice(..0, records.into_iter().rev().filter_map(message));
         }
+        let found = messages.len();
+        if found > 0
+            && let Some(session) = self.sessions.get(&no)
+            && let Some(selection) = session.selection(&of.0)
+        {
+            for message in
+                messages.extract_if(.., |message| !selection.wants_retained(message, &subscription))
+            {
+                let to = (&session.client, message.qos.min(subscription.qos));
+                self.tally.withheld(Withheld::Filter, to, &message, &self.shared);
+            }
+        }
         let owed = messages.len();
         // To find little, or nothing, may have taken longer than to send much.
-        share.left = share.left.saturating_sub(owed.max(steps / STEPS));
+        share.left = share.left.saturating_sub(found.max(steps / STEPS));
         share.owed += owed;
         if owed > 0 {
             self.send_retained(no, of.1, &subscription, messages, now);
@@ -582,58 +551,5 @@ impl Shard {
         let max = self.config.terms.subscriptions_max;
         let all = self.replays.sessions.values();
         assert!(all.map(|asking| asking.filters.len()).all(|len| len / 2 <= max));
-    }
-
-    /// The client has read: sends what waited for that, as far as its output takes it. A message
-    /// that was replaced meanwhile is sent as it is now, so that an old one never comes last; one
-    /// that was removed is not.
-    pub(in crate::shard) fn replay_waiting(&mut self, id: ConnId, now: Now) {
-        let Some(conn) = self.conns.get_mut(&id) else { return };
-        let Some(mut waiting) = conn.replay.waiting.take() else { return };
-        while let Some(delivery) = waiting.front() {
-            let full = self.conns.get(&id).is_some_and(|conn| {
-                let session = self.sessions.get(&delivery.session);
-                let stream = session.and_then(|session| conn.stream_of(session, delivery.tag));
-                stream
-                    .is_some_and(|stream| conn.output_len(stream) >= self.config.output_bytes_high)
-            });
-            if full {
-                break;
-            }
-            let Some(delivery) = waiting.pop_front() else { break };
-            let kept = self.shared.retained.get(delivery.message.topic.as_str());
-            if !delivery.message.retain {
-                self.send_now(&delivery, now);
-            } else if let Some(message) = kept.and_then(|value| value.message) {
-                self.send_now(&Delivery { message, ..delivery }, now);
-            }
-        }
-        if let Some(conn) = self.conns.get_mut(&id)
-            && !waiting.is_empty()
-        {
-            conn.replay.waiting = Some(waiting);
-        }
-    }
-
-    /// Notes that a client was owed retained messages; after many it is not read from for a while.
-    pub(super) fn replayed(&mut self, id: ConnId, count: usize, now: Now) {
-        let Some(conn) = self.conns.get_mut(&id).filter(|_| count > 0) else { return };
-        let replayed = conn.replay.count as usize + count;
-        if replayed < REPLAYED_AT_ONCE_MAX || conn.replay.paused {
-            conn.replay.count = u32::try_from(replayed).unwrap_or(u32::MAX);
-            return;
-        }
-        (conn.replay.count, conn.replay.paused) = (0, true);
-        let pause = (replayed / REPLAYED_PER_MILLI) as u64;
-        let due = verge_model::Millis(now.mono.0 + pause);
-        self.timers.set(due, Timer::Replay(id));
-    }
-
-    /// The pause is over: what the client said meanwhile is read.
-    pub(in crate::shard) fn replay_timeout(&mut self, id: ConnId) {
-        let Some(conn) = self.conns.get_mut(&id) else { return };
-        conn.replay.paused = false;
-        self.turn.outputs.push_back(Output::Feed(id));
-        self.feed_streams(id);
     }
 }

@@ -11,6 +11,7 @@ use verge_rules::Event;
 use crate::ledger::{Opened, Qos0Drop, Settled};
 use crate::rules::input::Events;
 use crate::shared::NodeShared;
+use crate::subscribers::Withheld;
 
 /// Counts of one turn; by class in the order of [`Class::ALL`].
 #[derive(Debug, Default)]
@@ -54,6 +55,18 @@ impl Tally {
     pub(in crate::shard) fn dropped_qos0(&mut self, reason: Qos0Drop, class: Class) {
         self.dropped_qos0[reason as usize][class as usize] += 1;
         self.any_dropped_qos0 = true;
+    }
+
+    /// A message that matched is not sent, and was never owed.
+    pub(in crate::shard) fn withheld(
+        &mut self,
+        reason: Withheld,
+        to: (&ClientKey, QoS),
+        message: &Message,
+        shared: &NodeShared,
+    ) {
+        shared.subscribers.count(reason);
+        self.events.delivery((Event::DeliveryDropped, Some(reason.as_str())), to, message, shared);
     }
 
     /// A debt was taken on for an accepted message.
@@ -110,13 +123,13 @@ impl Tally {
 
     /// Adds what was counted to what is shown.
     pub(in crate::shard) fn flush(&mut self, shared: &NodeShared) {
-        let (received, sent) = (take(&mut self.received), take(&mut self.sent));
-        let (accepted, delivered) = (take(&mut self.accepted), take(&mut self.delivered));
-        for (qos, count) in QoS::ALL.into_iter().zip(received).filter(|(_, count)| *count > 0) {
-            shared.counters.received(qos, count);
-        }
-        for (qos, count) in QoS::ALL.into_iter().zip(sent).filter(|(_, count)| *count > 0) {
-            shared.counters.sent(qos, count);
+        for qos in QoS::ALL {
+            if self.received[qos as usize] > 0 {
+                shared.counters.received(qos, take(&mut self.received[qos as usize]));
+            }
+            if self.sent[qos as usize] > 0 {
+                shared.counters.sent(qos, take(&mut self.sent[qos as usize]));
+            }
         }
         if take(&mut self.any_dropped_qos0) {
             for (reason, counts) in Qos0Drop::ALL.into_iter().zip(take(&mut self.dropped_qos0)) {
@@ -125,6 +138,13 @@ impl Tally {
                 }
             }
         }
+        if self.accepted.iter().chain(&self.delivered).fold(0, |any, count| any | count) > 0 {
+            self.flush_ledger(shared);
+        }
+    }
+
+    fn flush_ledger(&mut self, shared: &NodeShared) {
+        let (accepted, delivered) = (take(&mut self.accepted), take(&mut self.delivered));
         for (class, (accepted, delivered)) in
             Class::ALL.into_iter().zip(accepted.into_iter().zip(delivered))
         {

@@ -54,6 +54,12 @@ pub(in crate::shard) enum Timer {
     Waiting,
     /// The queues of realms with quotas are measured.
     Tenants,
+    /// An interval of usage ends.
+    Usage,
+    /// A client's realm may publish again.
+    Throttle(ConnId),
+    /// A session's delivery rate has room again.
+    Paced(ConnId),
     /// Workers may have room, or be overdue.
     Workers,
     /// A SUBSCRIBE has waited for a server.

@@ -38,7 +38,7 @@ impl Unsubscribed {
 }
 
 pub(super) fn is_tombstone(entry: &SubscriptionEntry) -> bool {
-    entry.qos >= Unsubscribed::Known as u8
+    entry.qos >= Unsubscribed::Known as u8 && !super::is_selector(entry)
 }
 
 fn time_of(dots: &VClock<Claim>) -> u64 {

@@ -17,7 +17,9 @@ use crate::shard::connection::Conn;
 use crate::shard::delivery::encode::{
     first_publish, is_overdue, send_inflight, undue, write_pubrel,
 };
+use crate::shard::delivery::pacing::Load;
 use crate::shard::delivery::screen::{Screened, deny, screen_next};
+use crate::shard::delivery::sent_commands::NextCommand;
 use crate::shard::delivery::settle_row;
 use crate::shard::session::Session;
 use crate::shard::subscribe::nearby;
@@ -201,6 +203,8 @@ impl Shard {
             };
             let Some(place) = session.outbound.find_ready(takes) else { break };
             let Some(entry) = session.outbound.at(place) else { break };
+            let (command, tag, load) =
+                (NextCommand::of_entry(entry), entry.tag, Load::of(&entry.message));
             let settled = match target(session, conn.streams.as_deref(), entry.tag) {
                 Target::Gone => Some(Settled::Dropped(DropReason::StreamEnded)),
                 Target::Stream(_) => {
@@ -216,6 +220,10 @@ impl Shard {
                     }
                 }
             };
+            let settled = settled.or_else(|| {
+                (!session.takes_command(&command?, conn, shared, now, &mut turn.batch))
+                    .then_some(Settled::HadAlready)
+            });
             if let Some(settled) = settled {
                 if let Some(entry) = session.outbound.drop_at(place) {
                     if is_overdue(settled) {
@@ -227,7 +235,13 @@ impl Shard {
                 }
                 continue;
             }
-            let stream = conn.stream_of(session, entry.tag);
+            if conn.is_paced()
+                && session.outbound.may_send_now()
+                && !conn.takes(load, Some(&mut self.timers), now)
+            {
+                break;
+            }
+            let stream = conn.stream_of(session, tag);
             let Some(packet_id) = session.outbound.assign_at(place) else { break };
             if let Some(shares) = &mut shares {
                 shares.take(stream.unwrap_or(StreamNo::CONTROL));

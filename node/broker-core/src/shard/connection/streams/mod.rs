@@ -52,6 +52,7 @@ use verge_mqtt_proto::{Ack, AckKind, CloseCause, Encode, PacketId, ReasonCode, S
 
 use self::api::{StreamCode, StreamEnd, StreamKind, StreamNo, Via};
 use crate::shard::Shard;
+use crate::shard::access::metering::{self, Read};
 use crate::shard::api::{ConnId, Output, Pieces};
 use crate::shard::connection::Conn;
 use crate::shard::connection::reason_strings;
@@ -226,6 +227,14 @@ impl Shard {
         self.stream_mut(Via { conn, stream }).map(|state| &mut state.out)
     }
 
+    /// The driver has written so much of such an output.
+    #[doc(hidden)]
+    pub fn count_stream_written(&mut self, conn: ConnId, bytes: usize) {
+        if let Some(conn) = self.conns.get_mut(&conn) {
+            conn.count(|traffic| traffic.bytes_out += bytes as u64);
+        }
+    }
+
     /// Bytes that wait to be written to the data streams of a connection.
     #[must_use]
     pub fn stream_output_bytes(&self, conn: ConnId) -> usize {
@@ -265,7 +274,10 @@ impl Shard {
                     StreamKind::Data => via,
                     StreamKind::Publish => Via::control(via.conn),
                 };
+                let read = Read::of(&event, used);
+                conn.count_read(read);
                 if !self.handle_event(scope, event, now) {
+                    metering::take_back(self, via.conn, read);
                     return None;
                 }
                 Some(used)
@@ -298,6 +310,7 @@ impl Shard {
     pub(in crate::shard) fn finish_stream(&mut self, via: Via) {
         let Some(Stream { out: last, .. }) = self.forget_stream(via) else { return };
         let Via { conn, stream } = via;
+        self.count_stream_written(conn, last.len());
         self.turn.outputs.push_back(Output::CloseStream { conn, stream, last, code: None });
     }
 

@@ -151,7 +151,9 @@ impl Session {
         for filter in self.filters() {
             if let Some((subscription, on_stream)) = self.kept(&filter) {
                 let subscription = subscription_to_entry(&filter, &subscription, on_stream);
-                entry.subscribe(self.claim, subscription);
+                for member in self.selector_entries(&filter).into_iter().chain([subscription]) {
+                    entry.subscribe(self.claim, member);
+                }
             }
         }
     }

@@ -108,10 +108,15 @@ impl Shard {
     }
 
     pub(in crate::shard) fn store_subscription_row(&mut self, no: SessionNo, filter: &TopicFilter) {
-        let Some(session) = self.sessions.get(&no).filter(|session| session.is_durable()) else {
+        let (Some(session), batch) = (self.sessions.get_mut(&no), &mut self.turn.batch) else {
             return;
         };
-        let batch = &mut self.turn.batch;
+        if session.extras.selections().is_some() && session.kept(filter).is_none() {
+            session.set_selection(filter, None, &self.shared, batch);
+        }
+        if !session.is_durable() {
+            return;
+        }
         match session.kept(filter) {
             Some((kept, on_stream)) => {
                 let record = subscription_to_record(&session.client, filter, &kept, on_stream);
@@ -145,6 +150,7 @@ impl Shard {
             session.subscriptions.keys().filter(|f| !wanted.contains_key(*f)).cloned().collect();
         session.subscriptions = wanted.clone().into_iter().collect();
         session.set_detached(detached);
+        session.adopt_selections(&self.shared, &mut self.turn.batch);
         for filter in gone {
             self.store_subscription_row(no, &filter);
             self.unroute(no, StreamTag::CONTROL, &filter);
@@ -258,7 +264,9 @@ impl Shard {
         to: StreamTag,
     ) {
         let Some(subscriber) = self.subscriber(no, to, filter, subscription) else { return };
-        if let Some(route) = self.shared.router.retag(filter, from, subscriber)
+        let selection =
+            self.sessions.get(&no).and_then(|session| session.selection(filter).cloned());
+        if let Some(route) = self.shared.router.retag_selecting(filter, from, subscriber, selection)
             && self.config.mesh
         {
             self.turn.outputs.push_back(Output::Hub(HubMail::AddRoute(route)));

@@ -1,3 +1,4 @@
 //! Tests of the `delivery` subsystem.
 
 pub(super) mod persist_ids;
+mod sent_commands;

@@ -33,21 +33,21 @@ const PAYLOAD: &str = "probe";
 /// For a Will or a delayed message, bans, quotas and grants begin while it waits.
 fn is_stopped(origin: Origin, policy: Policy) -> bool {
     #[rustfmt::skip]
-    let row: [&str; 10] = match origin {
-        //                        size ban  quota $SYS thing ACL mount grant sign schema
-        Origin::Client =>        ["x", "x", "x", "x", "x", "x", "x", "x", "x", "x"],
-        Origin::DelayedClient => ["x", "x", "x", "x", "x", "x", "x", "x", "x", "x"],
-        Origin::DeclaredWill =>  ["x", "x", "-", "x", "x", "x", "x", "x", "x", "x"],
-        Origin::Will =>          ["x", "x", "-", "x", "x", "x", "x", "-", "x", "x"],
-        Origin::DelayedWill =>   ["x", "x", "x", "x", "x", "x", "x", "-", "x", "x"],
-        Origin::Delayed =>       ["x", "x", "-", "x", "x", "x", "x", "-", "x", "x"],
-        Origin::Rule =>          ["-", "-", "-", "x", "x", "-", "-", "x", "x", "-"],
-        Origin::Function =>      ["-", "-", "-", "x", "x", "-", "-", "x", "x", "x"],
-        Origin::Bridge =>        ["-", "-", "-", "x", "x", "-", "-", "x", "x", "x"],
-        Origin::Things =>        ["-", "-", "-", "-", "-", "-", "-", "-", "x", "-"],
-        Origin::JobAnswer =>     ["-", "-", "-", "-", "-", "-", "-", "-", "-", "-"],
-        Origin::System =>        ["-", "-", "-", "-", "-", "-", "-", "-", "-", "-"],
-        Origin::Operator =>      ["-", "-", "-", "-", "-", "-", "-", "x", "-", "-"],
+    let row: [&str; 11] = match origin {
+        //                        size ban  quota $SYS thing ACL mount grant sign schema rate
+        Origin::Client =>        ["x", "x", "x", "x", "x", "x", "x", "x", "x", "x", "x"],
+        Origin::DelayedClient => ["x", "x", "x", "x", "x", "x", "x", "x", "x", "x", "x"],
+        Origin::DeclaredWill =>  ["x", "x", "-", "x", "x", "x", "x", "x", "x", "x", "-"],
+        Origin::Will =>          ["x", "x", "-", "x", "x", "x", "x", "-", "x", "x", "-"],
+        Origin::DelayedWill =>   ["x", "x", "x", "x", "x", "x", "x", "-", "x", "x", "-"],
+        Origin::Delayed =>       ["x", "x", "-", "x", "x", "x", "x", "-", "x", "x", "-"],
+        Origin::Rule =>          ["-", "-", "-", "x", "x", "-", "-", "x", "x", "-", "-"],
+        Origin::Function =>      ["-", "-", "-", "x", "x", "-", "-", "x", "x", "x", "-"],
+        Origin::Bridge =>        ["-", "-", "-", "x", "x", "-", "-", "x", "x", "x", "-"],
+        Origin::Things =>        ["-", "-", "-", "-", "-", "-", "-", "-", "x", "-", "-"],
+        Origin::JobAnswer =>     ["-", "-", "-", "-", "-", "-", "-", "-", "-", "-", "-"],
+        Origin::System =>        ["-", "-", "-", "-", "-", "-", "-", "-", "-", "-", "-"],
+        Origin::Operator =>      ["-", "-", "-", "-", "-", "-", "-", "x", "-", "-", "-"],
     };
     let cell = match policy {
         Policy::Size => row[0],
@@ -60,6 +60,7 @@ fn is_stopped(origin: Origin, policy: Policy) -> bool {
         Policy::Grant => row[7],
         Policy::Signature => row[8],
         Policy::Schema => row[9],
+        Policy::Rate => row[10],
     };
     cell == "x"
 }
@@ -117,7 +118,12 @@ impl Case {
             Some(Policy::Signature) => "signed",
             Some(Policy::Schema) => "valid",
             Some(
-                Policy::Size | Policy::Ban | Policy::Quota | Policy::Mountpoint | Policy::Grant,
+                Policy::Size
+                | Policy::Ban
+                | Policy::Quota
+                | Policy::Mountpoint
+                | Policy::Grant
+                | Policy::Rate,
             )
             | None => "t",
         };
@@ -226,8 +232,9 @@ impl Case {
         let mut login = Login::default();
         login.change_context(|context| {
             context.payload_bytes_max = if self.broken == Some(Policy::Size) { 2 } else { 0 };
-            context.is_realm_named = self.broken == Some(Policy::Quota);
-            context.realm = context.is_realm_named.then(|| "small".into());
+            context.is_realm_named = matches!(self.broken, Some(Policy::Quota | Policy::Rate));
+            let realm = if self.broken == Some(Policy::Rate) { "slow" } else { "small" };
+            context.realm = context.is_realm_named.then(|| realm.into());
         });
         log_in(&mut self.bed, who, login, (self.broken == Some(Policy::Mountpoint)).then_some("m/"))
     }
@@ -248,7 +255,7 @@ impl Case {
             let (issuer, (certificates, signature)) = ("desk".parse().unwrap(), <_>::default());
             shared.grants.configure(std::slice::from_ref(&issuer), true);
             shared.grants.apply(&Setting { key, stamp: 1, issuer, value, certificates, signature });
-        } else if self.broken == Some(Policy::Quota) {
+        } else if matches!(self.broken, Some(Policy::Quota | Policy::Rate)) {
             let filler = self.connect(&v5("filler"));
             self.bed.send(filler, filler.publish(post("$delayed/60/filler", "x").q1(1)));
         }
@@ -271,7 +278,9 @@ fn configure(mut shared: NodeShared) -> NodeShared {
     shared.extensions.delayed = crate::extension::DelayedBounds::new(100, 100_000);
     let mut quota = RealmQuota::default();
     (quota.name, quota.queued_bytes_max) = ("small".into(), 1);
-    let shared = Arc::new(shared.with_realms(Realms::with(&[quota])));
+    let mut rate = RealmQuota::default();
+    (rate.name, rate.publish_rate_max) = ("slow".into(), 1);
+    let shared = Arc::new(shared.with_realms(Realms::with(&[quota, rate])));
     ThingDriver::open(&shared, <_>::default(), 1, || ()).unwrap();
     Arc::into_inner(shared).unwrap()
 }

@@ -1,0 +1,35 @@
+//! `[usage]`
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ConfigError;
+use crate::check::wrong;
+use crate::text::{Span, Text};
+
+/// `[usage]`
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UsageSection {
+    interval: Option<Text<Span>>,
+}
+
+impl UsageSection {
+    /// How often usage is reported. If that is not set, it is counted only for a rule that selects it.
+    #[must_use]
+    pub fn interval(&self) -> Option<Duration> {
+        self.interval.map(|Text(Span(time))| time)
+    }
+
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
+        let is_valid =
+            |time: Duration| (1..=86_400).contains(&time.as_secs()) && time.subsec_nanos() == 0;
+        match self.interval {
+            Some(Text(span @ Span(time))) if !is_valid(time) => {
+                wrong(format!("usage.interval = {span}: whole seconds, from 1s to 24h"))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! GB/T 32960.3, editions 2016 and 2025, with EMQX's topics and JSON.
+//!
+//! A frame is `##` or `$$`, the command, a flag, the VIN (17), the encryption, a length (2), the body, and the
+//! XOR of command to body.
+
+mod blocks;
+mod bodies;
+mod commands;
+
+use verge_model::Now;
+
+use super::json::Json;
+use super::layout::{calendar, xor};
+use super::{Answer, Codec, Command, CommandError, Framing, Greeting, Login, Reading, Report};
+use crate::counts::FrameResult;
+
+const HEAD_BYTES: usize = 24;
+const BODY_BYTES_MAX: usize = 65_531;
+const VIN_BYTES: usize = 17;
+const TIME_BYTES: usize = 6;
+
+/// Its times are those of Beijing.
+const HOURS_EAST: i64 = 8;
+
+const VEHICLE_LOGIN: u8 = 1;
+const REPORT: u8 = 2;
+const REISSUED_REPORT: u8 = 3;
+const VEHICLE_LOGOUT: u8 = 4;
+const PLATFORM_LOGIN: u8 = 5;
+const PLATFORM_LOGOUT: u8 = 6;
+const HEARTBEAT: u8 = 7;
+const TIME: u8 = 8;
+const ACTIVATION: u8 = 9;
+const QUERY: u8 = 0x80;
+const SETTING: u8 = 0x81;
+const CONTROL: u8 = 0x82;
+
+const SUCCESS: u8 = 1;
+const FAILURE: u8 = 2;
+const REQUEST: u8 = 0xFE;
+
+const UNENCRYPTED: u8 = 1;
+
+/// The discriminant is the character with which a frame begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+enum Edition {
+    Of2016 = b'#',
+    Of2025 = b'$',
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Frame<'a> {
+    edition: Edition,
+    command: u8,
+    flag: u8,
+    vin: &'a [u8],
+    encryption: u8,
+    body: &'a [u8],
+}
+
+impl<'a> Frame<'a> {
+    /// The sound frame at the front of `input`.
+    fn at_front(input: &'a [u8]) -> Self {
+        Self {
+            edition: if input[0] == Edition::Of2016 as u8 {
+                Edition::Of2016
+            } else {
+                Edition::Of2025
+            },
+            command: input[2],
+            flag: input[3],
+            vin: &input[4..][..VIN_BYTES],
+            encryption: input[21],
+            body: &input[HEAD_BYTES..][..body_bytes(input)],
+        }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let (start, length) = (self.edition as u8, (self.body.len() as u16).to_be_bytes());
+        let head = [start, start, self.command, self.flag];
+        let mut bytes = [&head, self.vin, &[self.encryption], &length, self.body, &[0]].concat();
+        let last = bytes.len() - 1;
+        bytes[last] = xor(&bytes[2..]);
+        bytes
+    }
+
+    /// An answer repeats the time of its request, by which a terminal knows it, or else has the present one.
+    fn answer(&self, flag: u8, now: Now) -> Vec<u8> {
+        let has_time = self.encryption == UNENCRYPTED && !matches!(self.command, HEARTBEAT | TIME);
+        let own = self.body.first_chunk::<TIME_BYTES>().filter(|_| has_time);
+        let time = own.copied().unwrap_or_else(|| calendar(now, HOURS_EAST));
+        Frame { flag, encryption: UNENCRYPTED, body: &time, ..*self }.encode()
+    }
+
+    fn is_response(&self) -> bool {
+        self.flag != REQUEST || matches!(self.command, QUERY..=CONTROL)
+    }
+}
+
+fn body_bytes(head: &[u8]) -> usize {
+    u16::from_be_bytes([head[22], head[23]]).into()
+}
+
+/// A VIN without its padding, if it can be a level of a topic.
+fn identity(vin: &[u8]) -> Option<&str> {
+    let vin = str::from_utf8(vin).ok()?.trim_matches(['\0', ' ']);
+    let is_plain = vin.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    (is_plain && !vin.is_empty()).then_some(vin)
+}
+
+#[derive(Debug)]
+pub(super) struct Gbt32960 {
+    answers_reports: bool,
+    /// Those of the login.
+    edition: Edition,
+    vin: [u8; VIN_BYTES],
+    identity: String,
+    last_command: Option<Sent>,
+}
+
+/// What an answer has in common with its command.
+#[derive(Debug, Clone, Copy)]
+struct Sent {
+    command: u8,
+    /// Which control command it is.
+    control: Option<u8>,
+}
+
+impl Sent {
+    /// An answer may consist of its time alone.
+    fn is_answered_by(self, frame: &Frame<'_>) -> bool {
+        let named = frame.body.get(TIME_BYTES).filter(|_| frame.encryption == UNENCRYPTED);
+        self.command == frame.command
+            && self.control.zip(named).is_none_or(|(sent, named)| sent == *named)
+    }
+}
+
+impl Gbt32960 {
+    pub(super) fn new(answers_reports: bool) -> Self {
+        let (edition, vin, identity) = (Edition::Of2016, [0; VIN_BYTES], String::new());
+        Self { answers_reports, edition, vin, identity, last_command: None }
+    }
+
+    fn topic(&self, last: &str) -> String {
+        ["gbt32960/", &self.identity, "/upstream/", last].concat()
+    }
+
+    fn publish(&self, frame: &Frame<'_>, last: &str, reading: &mut Reading) {
+        let (mut json, mut position) = (Json::object(frame.body.len()), None);
+        json.key("Cmd").number(frame.command);
+        if frame.is_response() && !matches!(frame.flag, SUCCESS | REQUEST) {
+            json.key("Ack").number(frame.flag);
+        }
+        json.key("Encrypt").number(frame.encryption);
+        json.key("Vin").text(&self.identity);
+        json.key("Data");
+        let decode = |json: &mut Json| bodies::write(frame, json, &mut position);
+        if frame.encryption != UNENCRYPTED || !json.attempt(decode) {
+            reading.result = FrameResult::Undecoded;
+            json.base64(frame.body);
+        }
+        let position = position.filter(|_| frame.command == REPORT);
+        reading.reports.push(Report { topic: self.topic(last), payload: json.finish(), position });
+    }
+}
+
+impl Codec for Gbt32960 {
+    fn frame(&self, input: &[u8]) -> Framing {
+        match memchr::memchr2(Edition::Of2016 as u8, Edition::Of2025 as u8, input) {
+            Some(0) if input.get(1).is_none_or(|second| *second == input[0]) => {}
+            Some(start) => return Framing::Noise(start.max(1)),
+            None => return Framing::Noise(input.len()),
+        }
+        match input.get(..HEAD_BYTES).map(body_bytes) {
+            Some(bytes) if bytes > BODY_BYTES_MAX => Framing::Impossible,
+            Some(bytes) => match input.get(..=HEAD_BYTES + bytes) {
+                Some(frame) if xor(&frame[2..]) == 0 => Framing::Sound(frame.len()),
+                Some(frame) => Framing::Corrupt(frame.len()),
+                None => Framing::Incomplete,
+            },
+            None => Framing::Incomplete,
+        }
+    }
+
+    fn greet(&mut self, frame: &[u8], now: Now) -> Greeting {
+        let frame = Frame::at_front(frame);
+        match (frame.command, identity(frame.vin)) {
+            _ if frame.is_response() => Greeting::Refused(Vec::new()),
+            (VEHICLE_LOGIN | PLATFORM_LOGIN | ACTIVATION, Some(identity)) => {
+                (self.edition, self.identity) = (frame.edition, identity.to_owned());
+                self.vin.copy_from_slice(frame.vin);
+                Greeting::Login(Login { identity: identity.to_owned(), password: None })
+            }
+            (HEARTBEAT | TIME, _) => Greeting::Answered(frame.answer(SUCCESS, now)),
+            _ => Greeting::Refused(frame.answer(FAILURE, now)),
+        }
+    }
+
+    fn refuse_login(&mut self, input: &[u8], now: Now) -> Vec<u8> {
+        Frame::at_front(input).answer(FAILURE, now)
+    }
+
+    fn read(&mut self, frame: &[u8], now: Now) -> Reading {
+        let frame = Frame::at_front(frame);
+        if frame.vin != self.vin {
+            return Reading::of(FrameResult::Foreign);
+        }
+        let mut reading = Reading::of(FrameResult::Decoded);
+        let (last, is_answered) = match frame.command {
+            _ if frame.is_response() => (Some("response"), false),
+            VEHICLE_LOGIN => (Some("vlogin"), true),
+            PLATFORM_LOGIN => (Some("plogin"), true),
+            HEARTBEAT | TIME => (None, true),
+            REPORT => (Some("info"), self.answers_reports),
+            REISSUED_REPORT => (Some("reinfo"), self.answers_reports),
+            VEHICLE_LOGOUT => (Some("vlogout"), self.answers_reports),
+            PLATFORM_LOGOUT => (Some("plogout"), self.answers_reports),
+            ACTIVATION => (Some("activation"), self.answers_reports),
+            _ => (Some("response"), true),
+        };
+        if let Some(last) = last {
+            self.publish(&frame, last, &mut reading);
+        }
+        let answer =
+            || Answer { stored: frame.answer(SUCCESS, now), refused: frame.answer(FAILURE, now) };
+        reading.answer = is_answered.then(answer);
+        reading.answers_command = self.last_command.is_some_and(|sent| sent.is_answered_by(&frame));
+        reading
+    }
+
+    fn command(&mut self, payload: &[u8], now: Now) -> Result<Command, CommandError> {
+        let mut body = calendar(now, HOURS_EAST).to_vec();
+        let command = commands::encode(payload, &mut body)?;
+        if body.len() > BODY_BYTES_MAX {
+            return Err(CommandError::Length);
+        }
+        self.last_command =
+            Some(Sent { command, control: (command == CONTROL).then(|| body[TIME_BYTES]) });
+        let (edition, vin, body) = (self.edition, &self.vin, &body);
+        let frame = Frame { edition, command, flag: REQUEST, vin, encryption: UNENCRYPTED, body };
+        Ok(Command { frame: frame.encode(), has_serial: false, awaits_answer: true })
+    }
+
+    fn command_topic(&self) -> String {
+        ["gbt32960/", &self.identity, "/dnstream"].concat()
+    }
+
+    fn response_topic(&self) -> String {
+        self.topic("response")
+    }
+}
