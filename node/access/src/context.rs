@@ -20,6 +20,8 @@ pub struct Context {
     pub client_id: ClientIdBinding,
     /// The largest payload that it may publish; 0 for any.
     pub payload_bytes_max: u32,
+    /// Its protocol, if it is a terminal that does not speak MQTT.
+    pub terminal: Option<&'static str>,
 }
 
 /// Where the name of a login comes from.
@@ -71,6 +73,7 @@ impl Login {
             name: NameSource::Stored,
             client_id: ClientIdBinding::Any,
             payload_bytes_max: 0,
+            terminal: None,
         };
         self.credentials.iter().find_map(|it| it.context()).unwrap_or(&NONE)
     }

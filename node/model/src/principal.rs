@@ -8,6 +8,7 @@
 //! ```
 //!
 //! The mountpoint is there only if the realm does not name it. No part has a control character.
+//! A terminal that does not speak MQTT has four parts, with its protocol before the mountpoint.
 
 use std::sync::Arc;
 
@@ -61,6 +62,19 @@ impl<'a> Principal<'a> {
         }
         text.into()
     }
+
+    /// The text of a terminal, which differs from that of any client of another protocol.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_terminal(
+        name: &str,
+        realm: &str,
+        protocol: &str,
+        mountpoint: Option<&str>,
+    ) -> Arc<str> {
+        let last = mountpoint.map_or(realm, realm_of_mountpoint);
+        format!("{name}{SEPARATOR}{realm}{SEPARATOR}{protocol}{SEPARATOR}{last}").into()
+    }
 }
 
 /// The realm of clients under a mountpoint whose link names none.
@@ -95,6 +109,20 @@ mod tests {
         assert_eq!(realms, [None, Some("x"), Some("a"), Some("/"), Some("x"), Some("x")]);
         assert!(texts.iter().all(|text| Principal::parse(text).name == Some("u")));
         assert_eq!(Principal::text("u", Some("a"), Some("a/")), texts[2]);
+    }
+
+    #[test]
+    fn a_terminal_differs_from_a_client_only_in_its_text() {
+        for mountpoint in [None, Some("p/")] {
+            let texts = [
+                Principal::text("u", Some("x"), mountpoint),
+                Principal::of_terminal("u", "x", "p", mountpoint),
+            ];
+            let [client, terminal] = texts.map(|text| format!("c\0{text}"));
+            assert_ne!(client, terminal);
+            assert_eq!(Principal::of_author(&client), Principal::of_author(&terminal));
+            assert_eq!(Principal::mountpoint_of(&client), Principal::mountpoint_of(&terminal));
+        }
     }
 
     #[test]

@@ -58,12 +58,12 @@ impl Client {
     }
 
     /// `None` if the packet is too large for the broker.
-    pub(crate) fn publish(&mut self, report: &Report) -> Option<PacketId> {
+    pub(crate) fn publish(&mut self, report: &Report, is_repeated: bool) -> Option<PacketId> {
         self.last_id = self.last_id.wrapping_add(1).max(1);
         let pair = report.position.as_deref().map(|position| (POSITION, position));
         let user_properties = UserProperties::from_pairs(pair.as_slice());
         let publish = Publish {
-            dup: false,
+            dup: is_repeated,
             qos: QoS::AtLeastOnce,
             retain: false,
             topic: &report.topic,

@@ -36,8 +36,6 @@ struct InFlight {
     repetitions: u8,
     /// After its first answer it stays for those to its repetitions, which would pass for the next command's.
     is_answered: bool,
-    /// Whether an answer says which command it is for.
-    has_serial: bool,
     /// Answers that have come while those to earlier commands were owed.
     doubtful: u8,
 }
@@ -84,16 +82,12 @@ impl Commands {
     }
 
     pub(crate) fn begin(&mut self, command: Command, packet_id: Option<PacketId>, now: Millis) {
-        let (Command { frame, has_serial, .. }, due) = (command, now + REPEAT_AFTER);
-        let command = InFlight {
-            frame,
-            packet_id,
-            due,
-            repetitions: 0,
-            is_answered: false,
-            has_serial,
-            doubtful: 0,
-        };
+        let (Command { frame, is_distinct, .. }, due) = (command, now + REPEAT_AFTER);
+        if is_distinct {
+            self.owed = 0;
+        }
+        let command =
+            InFlight { frame, packet_id, due, repetitions: 0, is_answered: false, doubtful: 0 };
         self.in_flight = Some(Box::new(command));
     }
 
@@ -139,7 +133,7 @@ impl Commands {
             _ => self.owed = 0,
         }
         if command.repetitions == REPETITIONS_MAX {
-            self.owed = self.owed.saturating_add(if command.has_serial { 0 } else { copies });
+            self.owed = self.owed.saturating_add(copies);
             return Some(Due::GiveUp(finished));
         }
         command.repetitions += 1;

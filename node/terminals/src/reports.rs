@@ -22,6 +22,7 @@ const WINDOW_MAX: usize = 64;
 /// No further frame is taken while its reports have so many bytes.
 const BYTES_HIGH: usize = 128 * 1024;
 
+/// The first wait after a refusal. Each further one is as long as all before it.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// Reports are refused once a quota has let none pass for so long.
@@ -32,7 +33,10 @@ const AHEAD_MICROS_MAX: u64 = 500_000;
 
 #[derive(Debug)]
 enum State {
-    Waiting(Report),
+    Waiting {
+        report: Report,
+        is_repeated: bool,
+    },
     Sent(PacketId, Report),
     Stored(Report),
     Refused,
@@ -131,7 +135,7 @@ impl Reports {
             } else {
                 open.waiting += 1;
                 open.payload_bytes += report.payload.len();
-                open.entries.push_back(State::Waiting(report));
+                open.entries.push_back(State::Waiting { report, is_repeated: false });
             }
         }
         open.entries.push_back(State::EndOfFrame(sequel));
@@ -145,9 +149,11 @@ impl Reports {
         let State::Sent(_, report) = std::mem::replace(entry, State::Refused) else { return };
         open.in_flight -= 1;
         if reason == ReasonCode::QuotaExceeded
-            && now < *self.refused_since.get_or_insert(now) + PATIENCE
+            && let since = *self.refused_since.get_or_insert(now)
+            && now < since + PATIENCE
         {
-            (*entry, self.not_before) = (State::Waiting(report), now + RETRY_AFTER);
+            *entry = State::Waiting { report, is_repeated: true };
+            self.not_before = (now + now.since(since).max(RETRY_AFTER)).min(since + PATIENCE);
             open.waiting += 1;
             return;
         }
@@ -166,14 +172,17 @@ impl Reports {
         let Some(open) = self.open.as_deref_mut() else { return };
         let mut entries = open.entries.iter_mut();
         while open.waiting > 0 && open.in_flight < window && self.not_before <= now {
-            let Some(entry) = entries.find(|entry| matches!(entry, State::Waiting(_))) else {
+            let Some(entry) = entries.find(|entry| matches!(entry, State::Waiting { .. })) else {
                 return;
             };
-            let State::Waiting(report) = std::mem::replace(entry, State::Refused) else { return };
+            let State::Waiting { report, is_repeated } = std::mem::replace(entry, State::Refused)
+            else {
+                return;
+            };
             open.waiting -= 1;
             let before = to.output.len();
             let fits = !(1..report.payload.len()).contains(&(terms.payload_bytes_max as usize));
-            let Some(id) = fits.then(|| to.publish(&report)).flatten() else {
+            let Some(id) = fits.then(|| to.publish(&report, is_repeated)).flatten() else {
                 open.payload_bytes -= report.payload.len();
                 continue;
             };
@@ -199,7 +208,7 @@ impl Reports {
     /// The oldest frame, once all its reports are stored or refused.
     pub(crate) fn poll_settled(&mut self) -> Option<Settled> {
         let open = self.open.as_deref_mut()?;
-        let is_open = |entry: &State| matches!(entry, State::Waiting(_) | State::Sent(..));
+        let is_open = |entry: &State| matches!(entry, State::Waiting { .. } | State::Sent(..));
         let sequel = loop {
             match open.entries.pop_front_if(|entry| !is_open(entry))? {
                 State::EndOfFrame(sequel) => break sequel,
@@ -212,7 +221,7 @@ impl Reports {
                 {
                     open.stored.push(report);
                 }
-                State::Stored(_) | State::Waiting(_) | State::Sent(..) => {}
+                State::Stored(_) | State::Waiting { .. } | State::Sent(..) => {}
             }
         };
         let (is_stored, is_deferred) = (!take(&mut open.has_refusal), take(&mut open.has_deferral));

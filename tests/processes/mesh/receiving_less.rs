@@ -311,3 +311,72 @@ fn a_group_prefers_other_members_to_a_paced_one_whose_queue_fills() {
         }
     });
 }
+
+#[test]
+fn a_queue_that_a_rate_has_filled_takes_safety() {
+    let site = Site::new();
+    let safety = "topics=[{filter='brake', class='safety'}]";
+    let node =
+        site.node("one").with(["session.deliver_rate_max=1", "queue.messages_max=20", safety]);
+    let node = node.started();
+    let (mut car, mut publisher) = (subscriber(&node, "car", "#"), connected(&node, "publisher"));
+    (0..50).for_each(|_| publisher.publish("t", "x", QoS::AtLeastOnce));
+    (0..10).for_each(|it| publisher.publish("brake", &it.to_string(), QoS::AtLeastOnce));
+    publisher.settle();
+    car.work_until("all have come", |car| (0..10).all(|it| car.has_received(&it.to_string())));
+}
+
+#[test]
+fn a_worker_is_held_to_its_rate() {
+    let site = Site::new();
+    let node = site.node("one").with(["session.deliver_rate_max=20"]).started();
+    node.ctl(["queues", "add", "jobs", "jobs/#"]);
+    let (mut publisher, began) = (connected(&node, "publisher"), now());
+    let mut worker = subscriber(&node, "worker", "$queue/jobs");
+    (0..60).for_each(|it| publisher.publish("jobs/1", &it.to_string(), QoS::AtLeastOnce));
+    publisher.settle();
+    worker.work_until("all have come", |it| (0..60).all(|job| it.has_received(&job.to_string())));
+    assert!(began.elapsed() >= millis(1_900));
+}
+
+#[test]
+fn every_selecting_subscription_that_is_granted_survives_a_handover() {
+    let site = Site::new();
+    let [a, b] = pair(&site, [FILTERS]);
+    for (id, expression) in [
+        ("short", String::new()),
+        ("long", format!("&{}", "soc<20&".repeat(6) + &" ".repeat(200) + "soc>0")),
+    ] {
+        let mut car = connected(&a, id);
+        let mut subscribe = |number: &usize| {
+            car.subscribe(&format!("{id}/{number}?soc<20{expression}"), QoS::AtLeastOnce)
+        };
+        let granted =
+            (0..600).take_while(|number| subscribe(number) != ReasonCode::QuotaExceeded).count();
+        assert!((150..=512).contains(&granted), "{granted}");
+        assert_eq!(
+            car.subscribe(&"plain".repeat(100), QoS::AtLeastOnce),
+            ReasonCode::QuotaExceeded
+        );
+        assert!(car.connect(b.mqtt));
+        let mut publisher = connected(&b, "publisher");
+        publisher.properties = LOW;
+        for number in (0..granted).rev() {
+            publisher.publish(&format!("{id}/{number}"), "low", QoS::AtLeastOnce);
+            assert_eq!(car.next().topic, format!("{id}/{number}"));
+        }
+        publisher.settle();
+    }
+}
+
+#[test]
+fn automatic_subscriptions_can_differ_in_their_periods() {
+    let site = Site::new();
+    let auto = "auto_subscribe=[{filter='$every/60000/fleet/#'}, {filter='fleet/#?soc<20', qos=1}]";
+    let node = site.node("one").with([FILTERS, auto]).started();
+    let (mut car, mut publisher) = (subscriber(&node, "car", "end"), connected(&node, "publisher"));
+    (0..2).for_each(|_| publish_both(&mut publisher, QoS::AtLeastOnce));
+    let mut got = until_end(&mut car, &mut publisher);
+    got.sort_unstable();
+    assert_eq!(got, ["high", "low", "low"]);
+}

@@ -292,3 +292,24 @@ fn clients_without_a_realm_are_counted() {
     car.settle();
     until("they are counted", || node.metric("verge_realm_messages_in_total", "realm=\"\"") == 10);
 }
+
+#[test]
+fn a_drain_reports_the_open_interval_of_a_node_without_sessions() {
+    let site = Site::new();
+    let republish = "{type='republish', topic='usage', payload='${messages_in}', qos=1}";
+    let toml = rule("usage", "SELECT * FROM '$events/usage'", republish);
+    let desk = site.mesh_node("desk", "regional", &[]).started();
+    let unit = site.mesh_node("unit", "rsu", &[&desk]).with(["usage.interval=24h"]);
+    let unit = configured(&site, unit, &toml).started();
+    linked(&[&desk, &unit]);
+    let mut office = crate::rules::subscriber(&desk, "office", "usage");
+    routed(&unit, "usage", &desk);
+    let mut car = Client::v4("car").with_clean_start();
+    car.connect(unit.mqtt);
+    (0..5).for_each(|_| car.publish("up", "x", QoS::AtLeastOnce));
+    car.settle();
+    car.disconnect();
+    until("its session has ended", || unit.list("sessions").is_empty());
+    unit.ctl(["drain", "--stay"]);
+    assert_eq!(office.next().text(), "5");
+}

@@ -4,6 +4,7 @@ mod bench;
 mod gbt32960;
 mod jt808;
 mod teltonika;
+mod tenants;
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

@@ -20,7 +20,7 @@ use crate::rules::{next_row, subscriber};
 use crate::site::Site;
 use crate::time::SOON;
 
-const IMEI: &str = "000000000000001";
+pub(super) const IMEI: &str = "000000000000001";
 
 /// Prints the records of packets with Verge's names and units.
 const PARSE: &str = r#"
@@ -31,17 +31,17 @@ console.log(JSON.stringify(records.map(({ Timestamp, Priority, GPSelement: gps, 
   altitude: gps.Altitude, angle: gps.Angle, satellites: gps.Satellites, speed: gps.Speed, event: io.EventID, io: io.Elements,
 }))));"#;
 
-fn packet(data: &[u8]) -> Vec<u8> {
+pub(super) fn packet(data: &[u8]) -> Vec<u8> {
     let shift = |crc: u16, _| if crc & 1 == 1 { crc >> 1 ^ 0xA001 } else { crc >> 1 };
     let crc = data.iter().fold(0, |crc, byte| (0..8).fold(crc ^ u16::from(*byte), shift));
     [&[0; 4], &(data.len() as u32).to_be_bytes(), data, &u32::from(crc).to_be_bytes()].concat()
 }
 
-fn login(imei: &str) -> Vec<u8> {
+pub(super) fn login(imei: &str) -> Vec<u8> {
     [&[0, imei.len() as u8], imei.as_bytes()].concat()
 }
 
-fn logged_in(addr: SocketAddr) -> Line {
+pub(super) fn logged_in(addr: SocketAddr) -> Line {
     let mut line = Line::to(addr);
     line.send(&login(IMEI));
     line.expect(&[1]);

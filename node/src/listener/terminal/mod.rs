@@ -145,6 +145,7 @@ impl Terminals {
             let given = self.keys.realm.as_deref().map(Arc::from).or(own.realm.take());
             own.realm = Some(given.unwrap_or_else(|| self.keys.protocol.as_str().into()));
             own.is_realm_named = true;
+            own.terminal = Some(self.keys.protocol.as_str());
             own.payload_bytes_max = context.payload_bytes_max;
         });
         admission

@@ -172,8 +172,8 @@ pub(crate) struct Answer {
 pub(crate) struct Command {
     pub(crate) frame: Vec<u8>,
     pub(crate) awaits_answer: bool,
-    /// Whether its answer cannot be taken for that to another command.
-    pub(crate) has_serial: bool,
+    /// Whether an answer to the command before it cannot be taken for its own.
+    pub(crate) is_distinct: bool,
 }
 
 /// Why a command is not sent.

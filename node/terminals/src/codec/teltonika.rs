@@ -203,7 +203,7 @@ impl Codec for Teltonika {
         let sum = u32::from(CHECKSUM.checksum(&data)).to_be_bytes();
         Ok(Command {
             frame: [&[0; 4], &length(&data), &data[..], &sum].concat(),
-            has_serial: false,
+            is_distinct: false,
             awaits_answer: true,
         })
     }

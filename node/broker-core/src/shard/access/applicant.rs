@@ -28,6 +28,15 @@ impl Connected<'_> {
     fn limited(&self) -> Option<&Conn> {
         if self.has_limits { self.shard.conns.get(&self.via.conn) } else { None }
     }
+
+    /// Whether it is a terminal with a command in flight. Its queue shrinks only if its login and the command's outcome
+    /// are stored, so a quota that this queue has filled must not refuse those.
+    #[inline(never)]
+    fn has_open_command(&self) -> bool {
+        let no = self.limited().filter(|conn| conn.is_terminal()).and_then(Conn::session);
+        let session = no.and_then(|no| self.shard.sessions.get(&no));
+        session.is_some_and(|session| session.outbound.inflight_len() > 0)
+    }
 }
 
 impl Applicant for Connected<'_> {
@@ -44,7 +53,9 @@ impl Applicant for Connected<'_> {
     #[inline(always)]
     fn is_beyond_quota(&mut self) -> bool {
         let usage = self.limited().and_then(|conn| conn.usage().cloned());
-        usage.is_some_and(|usage| self.shard.is_beyond_queue_quota(&usage, self.now))
+        usage.is_some_and(|usage| {
+            !self.has_open_command() && self.shard.is_beyond_queue_quota(&usage, self.now)
+        })
     }
 
     #[inline(always)]

@@ -206,6 +206,12 @@ impl Shard {
                     self.disconnect_saying(id, ReasonCode::NotAuthorized, cause, now);
                     return Some(true);
                 }
+                // It would stay without commands, and subscribes only when it logs in.
+                Check::Unavailable if self.conns.get(&id).is_some_and(|it| it.is_terminal()) => {
+                    let cause = "an authorisation back end has failed";
+                    self.disconnect_saying(id, ReasonCode::UnspecifiedError, cause, now);
+                    return Some(true);
+                }
                 Check::Allow | Check::Deny | Check::Unavailable => {}
             }
         }

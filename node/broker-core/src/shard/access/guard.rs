@@ -11,6 +11,7 @@ use verge_mqtt_proto::ReasonCode;
 
 use crate::realms::Seat;
 use crate::shard::api::Delivery;
+use crate::shard::connection::Conn;
 use crate::shard::session::connect::PendingConnect;
 
 /// Most topics whose decisions a connection caches. A full cache is emptied.
@@ -110,6 +111,15 @@ impl Guard {
         if let Some(remote) = &mut self.remote {
             (remote.answers, remote.answers_bytes, remote.is_overdue) = (Answers::new(), 0, false);
         }
+    }
+}
+
+impl Conn {
+    /// Whether its packets are a translation of a terminal's frames.
+    #[inline(never)]
+    pub(in crate::shard) fn is_terminal(&self) -> bool {
+        let login = self.guard.as_ref().and_then(|guard| guard.login.as_ref());
+        login.is_some_and(|login| login.context().terminal.is_some())
     }
 }
 

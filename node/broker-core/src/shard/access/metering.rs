@@ -38,18 +38,11 @@ pub(in crate::shard) struct Traffic {
     pub(in crate::shard) messages_out: u64,
 }
 
-/// A packet that was read, for the case that it must be read again.
-#[derive(Debug, Clone, Copy)]
+/// What was counted for a packet, for the case that it must be read again.
+#[derive(Debug, Clone, Copy, Default)]
 pub(in crate::shard) struct Read {
     bytes: u64,
     messages: u64,
-}
-
-impl Read {
-    #[inline(always)]
-    pub(in crate::shard) fn of(event: &Event<'_>, bytes: usize) -> Self {
-        Self { bytes: bytes as u64, messages: matches!(event, Event::Publish(_)).into() }
-    }
 }
 
 impl Conn {
@@ -65,13 +58,22 @@ impl Conn {
         }
     }
 
-    /// It comes before the packet is handled, which may end the connection.
+    /// It comes before the packet is handled, which may end the connection. The repetitions on a terminal's connection
+    /// are the node's own.
     #[inline(always)]
-    pub(in crate::shard) fn count_read(&mut self, read: Read) {
+    pub(in crate::shard) fn count_read(&mut self, event: &Event<'_>, bytes: usize) -> Read {
+        if self.traffic().is_none()
+            || matches!(event, Event::Publish(publish) if publish.dup && self.is_terminal())
+        {
+            return Read::default();
+        }
+        let read =
+            Read { bytes: bytes as u64, messages: matches!(event, Event::Publish(_)).into() };
         self.count(|traffic| {
             traffic.bytes_in += read.bytes;
             traffic.messages_in += read.messages;
         });
+        read
     }
 
     /// Its time counts from its CONNACK.

@@ -71,6 +71,11 @@ impl Tenants {
         self.checked != shared.realms.revision()
     }
 
+    /// A shard that is empty already has its usage to report.
+    pub(in crate::shard) fn note_drain(&mut self) {
+        self.checked = UNCHECKED;
+    }
+
     /// This node owns a session from now on. One from before realms gets its realm with its client.
     #[inline]
     pub(in crate::shard) fn insert(

@@ -1,8 +1,8 @@
 //! Holds the clients of a realm to the rates at which all of them together may publish.
 //!
-//! MQTT 3.1.1 cannot refuse a message above QoS 0. So that one is taken, and its client is not read until the realm
-//! has room again. Such clients take turns, each with one message. Meanwhile the others take turns too, or they would
-//! never find room.
+//! MQTT 3.1.1 cannot refuse a message above QoS 0, and a terminal may not hear of a refusal. So such a message is taken,
+//! and its client is not read until the realm has room again. Those clients take turns, each with one message.
+//! Meanwhile the others take turns too, or they would never find room.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::admission::Publication;
 use crate::shard::api::{ConnId, Output};
 use crate::shard::{Shard, Timer};
 
-/// The longest pause. Beyond it a message is refused, by closing its connection, and its client sends it again.
+/// The longest pause. Beyond it a message is refused, in MQTT 3.1.1 by closing its connection, and its client sends it again.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Takes a message from the rates of its client's realm. False if it must be refused.
@@ -30,7 +30,8 @@ pub(super) fn admits(
         return true;
     }
     let bytes = publication.named.len() + publication.payload.len() + publication.property_bytes();
-    let can_refuse = publication.qos == QoS::AtMostOnce || conn.version().is_v5();
+    let can_refuse =
+        publication.qos == QoS::AtMostOnce || conn.version().is_v5() && !conn.is_terminal();
     let has_had_turn = conn.guard.as_ref().is_some_and(|guard| now.mono < guard.turn_ends_at);
     let mut rates = usage.rates.lock();
     let wait = rates.buckets.wait_for(bytes, now.mono);

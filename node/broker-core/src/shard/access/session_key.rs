@@ -66,7 +66,12 @@ impl Shard {
             admission.as_ref().and_then(|it| it.mountpoint.as_ref()?.mountpoint(&client));
         let principal = match (login.named_realm(), mountpoint.as_deref()) {
             (None, None) => name,
-            (realm, mountpoint) => Principal::text(&name, realm, mountpoint),
+            (realm, mountpoint) => match realm.zip(login.context().terminal) {
+                Some((realm, protocol)) => {
+                    Principal::of_terminal(&name, realm, protocol, mountpoint)
+                }
+                None => Principal::text(&name, realm, mountpoint),
+            },
         };
         conn.guard.get_or_insert_default().admission = admission;
         Ok(ClientKey { principal, client_id })

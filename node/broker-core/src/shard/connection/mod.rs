@@ -39,7 +39,7 @@ use crate::keep_alive::KeepAliveMail;
 use crate::memory::Memory;
 use crate::shard::access::authenticate::Authentication;
 use crate::shard::access::guard::Guard;
-use crate::shard::access::metering::{self, Read};
+use crate::shard::access::metering;
 use crate::shard::access::publish_limits::Meter;
 use crate::shard::api::{ConnId, ConnectionInfo, Output, PIECES_BYTES, SessionNo};
 use crate::shard::connection::streams::Streams;
@@ -239,8 +239,7 @@ impl Shard {
                 None
             }
             Ok(Some((event, used))) => {
-                let read = Read::of(&event, used);
-                conn.count_read(read);
+                let read = conn.count_read(&event, used);
                 if !self.handle_event(Via::control(id), event, now) {
                     metering::take_back(self, id, read);
                     return None;

@@ -215,6 +215,7 @@ impl Shard {
             told: 0,
         }));
         self.timers.set(now.mono, Timer::Drain);
+        self.tenants.note_drain();
         let until = now.mono + self.drain.linger(&self.config);
         for no in Vec::from_iter(self.sealed.iter().map(|(_, no)| *no)) {
             if let Some(sealed) = self.sessions.get_mut(&no).and_then(|it| it.sealed_mut()) {

@@ -94,7 +94,7 @@ pub(super) fn log_dropped(topic: &str, cause: &Refusal) {
     }
 }
 
-/// After a back end's failure an MQTT 3.1.1 connection is closed, so that the message comes again.
+/// After a back end's failure the message is to come again: an MQTT 3.1.1 connection is closed, and a terminal waits.
 fn denied(
     shard: &mut Shard,
     via: Via,
@@ -104,6 +104,9 @@ fn denied(
     shard.authz.count_denial(Action::Publish);
     shard.raise_authorised(via.conn, Action::Publish, publish.topic.as_str(), false);
     let conn = shard.conns.get(&via.conn);
+    if *refusal != Refusal::Denied && conn.is_some_and(|conn| conn.is_terminal()) {
+        return Response::TryLater;
+    }
     let is_v3 = conn.is_some_and(|conn| !conn.version().is_v5());
     let closes = match *refusal == Refusal::Denied {
         true => shard.authz.policy().disconnects && conn.is_none_or(|it| !it.is_radio()),

@@ -144,13 +144,16 @@ impl Shard {
 
     /// Whether a full queue takes this message, because its client is catching up or about to.
     fn may_exceed(&mut self, no: SessionNo, entry: &Entry, now: Now) -> bool {
-        let Some(session) = self.sessions.get(&no).filter(|session| !self.is_paced(session)) else {
+        let Some(session) = self.sessions.get(&no) else { return false };
+        let is_paced = self.is_paced(session);
+        if is_paced && entry.message.class != Class::Safety {
             return false;
-        };
+        }
         let (queue, full) = (&*session.outbound, self.holds.full.entry(no).or_default());
         full.note_progress(queue);
         let is_acknowledging = now.mono < full.progress_until;
-        let is_held_back = session.conn.is_some() && queue.inflight_len() == 0 && !queue.may_send();
+        let is_held_back =
+            session.conn.is_some() && queue.inflight_len() == 0 && (is_paced || !queue.may_send());
         // The restart has ended a connection that was making progress, which alone takes a queue beyond its
         // bound, or one for which other nodes have kept a backlog since.
         let uptime = now.mono.since(self.holds.started_at);

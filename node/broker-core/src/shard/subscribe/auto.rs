@@ -15,8 +15,9 @@ impl Shard {
     /// earlier connection or its own SUBSCRIBE, stays as it is.
     #[cold]
     pub(in crate::shard) fn auto_subscribe(&mut self, id: ConnId, no: SessionNo, now: Now) {
-        // An API call or a radio would take a share group's messages and discard them.
-        if self.conns.get(&id).is_some_and(|it| it.is_of_api() || it.is_radio()) {
+        // An API call or a radio would take a share group's messages and discard them, and a terminal any for a command.
+        if self.conns.get(&id).is_some_and(|it| it.is_of_api() || it.is_radio() || it.is_terminal())
+        {
             return;
         }
         let Some(facts) = self.facts(id) else { return };
@@ -44,7 +45,9 @@ impl Shard {
         let mut changed = false;
         for (filter, selector, asked) in wanted {
             let Some(session) = self.sessions.get(&no) else { return };
-            if session.subscriptions.contains_key(&filter) {
+            if session.subscriptions.contains_key(&filter)
+                && session.has_period(&filter, selector.every_millis)
+            {
                 continue;
             }
             let qos = asked.qos.min(selector.qos_max(self.config.qos_max));

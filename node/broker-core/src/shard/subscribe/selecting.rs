@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use verge_mesh_proto::crdt::sessions::SubscriptionEntry;
 use verge_mesh_proto::internal::SelectorEntry;
+use verge_mesh_proto::limits::{ENTRY_BYTES_MAX, ENTRY_SUBSCRIPTIONS_MAX};
 use verge_model::Now;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
@@ -17,6 +18,12 @@ use crate::shard::Shard;
 use crate::shard::api::SessionNo;
 use crate::shard::session::Session;
 use crate::shared::NodeShared;
+
+/// The most that a member of a registry entry takes beside its text.
+const MEMBER_BYTES: usize = 48;
+
+/// What an entry keeps for its claims and segments.
+const ENTRY_RESERVE_BYTES: usize = 4 * 1024;
 
 /// Those of one session, by filter.
 #[derive(Debug, Default)]
@@ -120,6 +127,28 @@ impl Session {
         }
     }
 
+    /// Whether it has a subscription to a filter with this period.
+    pub(in crate::shard) fn has_period(&self, filter: &TopicFilter, every_millis: u32) -> bool {
+        self.variants_but(filter, every_millis).1
+    }
+
+    /// Whether its registry entry can carry all its subscriptions to another node, with these for a filter. A variant of
+    /// a selection is a member of its own there.
+    fn entry_has_room(&self, filter: &TopicFilter, variants: &[Variant]) -> bool {
+        let others = self.wanted().filter(|other| *other != filter);
+        let others =
+            others.map(|other| (other, self.selection(other).map_or(&[][..], |it| it.variants())));
+        let selects = variants.iter().any(|variant| !variant.selector.is_plain());
+        let (mut members, mut bytes) = (0, ENTRY_RESERVE_BYTES);
+        for (filter, variants) in others.chain([(filter, if selects { variants } else { &[] })]) {
+            let expressions = variants.iter().filter_map(|it| it.selector.expression.as_ref());
+            members += 1 + variants.len();
+            bytes += (1 + variants.len()) * (MEMBER_BYTES + filter.as_str().len());
+            bytes += expressions.map(|expression| expression.text().len()).sum::<usize>();
+        }
+        self.entry.is_none() || members <= ENTRY_SUBSCRIPTIONS_MAX && bytes <= ENTRY_BYTES_MAX
+    }
+
     /// Its subscriptions to a filter but the one with this period, and whether there is that one.
     fn variants_but(&self, filter: &TopicFilter, every_millis: u32) -> (Vec<Variant>, bool) {
         let copy = |variant: &Variant| Variant::new(variant.selector.clone(), variant.options);
@@ -157,15 +186,15 @@ pub(in crate::shard) fn subscribe(
     let Slot { no, tag, filter } = slot;
     let session = shard.sessions.get(&no);
     let Some(session) =
-        session.filter(|session| !selector.is_plain() || session.selection(filter).is_some())
+        session.filter(|session| !selector.is_plain() || session.extras.selections().is_some())
     else {
         return shard.add_subscription(no, tag, filter, options, now);
     };
     let (mut variants, existed) = session.variants_but(filter, selector.every_millis);
-    if variants.len() >= VARIANTS_MAX {
+    variants.push(Variant::new(selector, options));
+    if variants.len() > VARIANTS_MAX || !session.entry_has_room(filter, &variants) {
         return Err(ReasonCode::QuotaExceeded);
     }
-    variants.push(Variant::new(selector, options));
     let merged = replace(shard, slot, variants).unwrap_or(options);
     let added = shard.add_subscription(no, tag, filter, merged, now);
     if added.is_err() {

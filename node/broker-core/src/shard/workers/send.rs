@@ -16,6 +16,7 @@ use crate::shard::access::authorize::Check;
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::write_publish;
+use crate::shard::delivery::pacing::Load;
 use crate::shard::turn::timers::Timer;
 use crate::work_queues::{QueueMail, groups_of};
 
@@ -151,6 +152,10 @@ fn attempt(
         Some(None) => return Attempt::Later,
         reserved => reserved.flatten(),
     };
+    if conn.is_paced() && !conn.takes(Load::of(message), None, now) {
+        packet_id.into_iter().for_each(|it| session.outbound.unpass(it));
+        return Attempt::Later;
+    }
     let subscription_id = options.id.map(u32::from);
     let parts = PublishParts {
         dup: false,

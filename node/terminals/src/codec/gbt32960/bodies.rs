@@ -49,7 +49,7 @@ pub(super) fn write(
         (VEHICLE_LOGOUT | PLATFORM_LOGOUT, _) => layout::write(&[SEQ], from, json)?,
         (PLATFORM_LOGIN, _) => layout::write(PLATFORM, from, json)?,
         (ACTIVATION, Edition::Of2025) => layout::write(ACTIVATING, from, json)?,
-        (QUERY | SETTING, _) => parameters(from, json)?,
+        (QUERY | SETTING, edition) => parameters(edition, from, json)?,
         (CONTROL, _) => control(from, json)?,
         _ => return None,
     }
@@ -73,13 +73,13 @@ fn login_2025(from: &mut Reader<'_>, json: &mut Json) -> Option<()> {
     Some(())
 }
 
-fn parameters(from: &mut Reader<'_>, json: &mut Json) -> Option<()> {
+fn parameters(edition: Edition, from: &mut Reader<'_>, json: &mut Json) -> Option<()> {
     json.key("Total").number(from.number(1)?);
     json.key("Params").begin_array();
     let mut previous = 0;
     while let Some(id) = from.number(1) {
         json.begin_object().key(&format!("0x{id:02X}"));
-        match Parameter::of(id as u8)? {
+        match Parameter::of(id as u8, edition)? {
             Parameter::Number(width) => {
                 previous = from.number(width)?;
                 json.number(previous);

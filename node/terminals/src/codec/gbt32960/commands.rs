@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use serde_json::Value;
 
-use super::{CONTROL, QUERY, SETTING};
+use super::{CONTROL, Edition, QUERY, SETTING};
 use crate::codec::CommandError;
 use crate::codec::fields::{self, Given};
 
@@ -25,8 +25,9 @@ pub(super) enum Parameter {
 impl Parameter {
     pub(super) const VERSION_BYTES: usize = 5;
 
-    pub(super) fn of(id: u8) -> Option<Self> {
+    pub(super) fn of(id: u8, edition: Edition) -> Option<Self> {
         match id {
+            0x02 | 0x03 if edition == Edition::Of2025 => Some(Self::Number(1)),
             0x04 | 0x09 | 0x0C | 0x0D | 0x10 => Some(Self::Number(1)),
             0x01..=0x03 | 0x06 | 0x0A | 0x0B | 0x0F => Some(Self::Number(2)),
             0x07 | 0x08 => Some(Self::Version),
@@ -58,7 +59,11 @@ pub(super) const UPGRADE_FIELDS: [(&str, UpgradeField); 10] = [
 ];
 
 /// Appends to `body`, and returns the frame's command.
-pub(super) fn encode(payload: &[u8], body: &mut Vec<u8>) -> Result<u8, CommandError> {
+pub(super) fn encode(
+    payload: &[u8],
+    edition: Edition,
+    body: &mut Vec<u8>,
+) -> Result<u8, CommandError> {
     let given = &fields::parse(payload)?;
     match given["Action"].as_str() {
         Some("Query") => {
@@ -66,7 +71,7 @@ pub(super) fn encode(payload: &[u8], body: &mut Vec<u8>) -> Result<u8, CommandEr
             body.push(ids.len() as u8);
             ids.try_for_each(|id| id.put_number(1, body)).map(|()| QUERY)
         }
-        Some("Setting") => setting(given, body).map(|()| SETTING),
+        Some("Setting") => setting(given, edition, body).map(|()| SETTING),
         Some("Control") => control(given, body).map(|()| CONTROL),
         Some(_) | None => Err(CommandError::Field("Action")),
     }
@@ -85,13 +90,13 @@ fn items<'a>(
 }
 
 /// Parameters go in the order of their ids, and a domain brings its length.
-fn setting(given: &Value, body: &mut Vec<u8>) -> Result<(), CommandError> {
+fn setting(given: &Value, edition: Edition, body: &mut Vec<u8>) -> Result<(), CommandError> {
     let (mut values, mut lengths) = (BTreeMap::new(), Vec::new());
     for item in items(given, "Params")? {
         for (id, value) in item.value.as_object().ok_or(item.error())? {
             let id = fields::id(id).and_then(|id| u8::try_from(id).ok()).ok_or(item.error())?;
             let (value, mut bytes) = (Given { value, ..item }, Vec::new());
-            match Parameter::of(id).ok_or(item.error())? {
+            match Parameter::of(id, edition).ok_or(item.error())? {
                 Parameter::Number(width) => value.put_number(width, &mut bytes)?,
                 Parameter::Version => bytes = text(value, Some(Parameter::VERSION_BYTES))?,
                 Parameter::Domain => {

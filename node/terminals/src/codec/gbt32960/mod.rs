@@ -16,6 +16,7 @@ use crate::counts::FrameResult;
 
 const HEAD_BYTES: usize = 24;
 const BODY_BYTES_MAX: usize = 65_531;
+const VIN_AT: usize = 4;
 const VIN_BYTES: usize = 17;
 const TIME_BYTES: usize = 6;
 
@@ -31,6 +32,7 @@ const PLATFORM_LOGOUT: u8 = 6;
 const HEARTBEAT: u8 = 7;
 const TIME: u8 = 8;
 const ACTIVATION: u8 = 9;
+const KEY_EXCHANGE: u8 = 0x0B;
 const QUERY: u8 = 0x80;
 const SETTING: u8 = 0x81;
 const CONTROL: u8 = 0x82;
@@ -70,7 +72,7 @@ impl<'a> Frame<'a> {
             },
             command: input[2],
             flag: input[3],
-            vin: &input[4..][..VIN_BYTES],
+            vin: &input[VIN_AT..][..VIN_BYTES],
             encryption: input[21],
             body: &input[HEAD_BYTES..][..body_bytes(input)],
         }
@@ -87,7 +89,8 @@ impl<'a> Frame<'a> {
 
     /// An answer repeats the time of its request, by which a terminal knows it, or else has the present one.
     fn answer(&self, flag: u8, now: Now) -> Vec<u8> {
-        let has_time = self.encryption == UNENCRYPTED && !matches!(self.command, HEARTBEAT | TIME);
+        let has_time = self.encryption == UNENCRYPTED
+            && !matches!(self.command, HEARTBEAT | TIME | KEY_EXCHANGE);
         let own = self.body.first_chunk::<TIME_BYTES>().filter(|_| has_time);
         let time = own.copied().unwrap_or_else(|| calendar(now, HOURS_EAST));
         Frame { flag, encryption: UNENCRYPTED, body: &time, ..*self }.encode()
@@ -146,6 +149,13 @@ impl Gbt32960 {
         ["gbt32960/", &self.identity, "/upstream/", last].concat()
     }
 
+    /// Where another frame of this terminal begins within the first bytes of `input`.
+    fn next_start(&self, input: &[u8], before: usize) -> Option<usize> {
+        let marks = [self.edition as u8; 2];
+        let is_start = |head: &[u8]| head.starts_with(&marks) && head[VIN_AT..] == self.vin;
+        input.windows(VIN_AT + VIN_BYTES).take(before).skip(1).position(is_start).map(|at| at + 1)
+    }
+
     fn publish(&self, frame: &Frame<'_>, last: &str, reading: &mut Reading) {
         let (mut json, mut position) = (Json::object(frame.body.len()), None);
         json.key("Cmd").number(frame.command);
@@ -172,14 +182,16 @@ impl Codec for Gbt32960 {
             Some(start) => return Framing::Noise(start.max(1)),
             None => return Framing::Noise(input.len()),
         }
-        match input.get(..HEAD_BYTES).map(body_bytes) {
-            Some(bytes) if bytes > BODY_BYTES_MAX => Framing::Impossible,
-            Some(bytes) => match input.get(..=HEAD_BYTES + bytes) {
-                Some(frame) if xor(&frame[2..]) == 0 => Framing::Sound(frame.len()),
-                Some(frame) => Framing::Corrupt(frame.len()),
-                None => Framing::Incomplete,
-            },
-            None => Framing::Incomplete,
+        let Some(bytes) = input.get(..HEAD_BYTES).map(body_bytes) else {
+            return Framing::Incomplete;
+        };
+        // The length of a head that was cut is no length.
+        let cut = |before| self.next_start(input, before).map(Framing::Corrupt);
+        match input.get(..=HEAD_BYTES + bytes) {
+            _ if bytes > BODY_BYTES_MAX => cut(HEAD_BYTES).unwrap_or(Framing::Impossible),
+            Some(frame) if xor(&frame[2..]) == 0 => Framing::Sound(frame.len()),
+            Some(frame) => cut(frame.len()).unwrap_or(Framing::Corrupt(frame.len())),
+            None => cut(HEAD_BYTES).unwrap_or(Framing::Incomplete),
         }
     }
 
@@ -231,7 +243,7 @@ impl Codec for Gbt32960 {
 
     fn command(&mut self, payload: &[u8], now: Now) -> Result<Command, CommandError> {
         let mut body = calendar(now, HOURS_EAST).to_vec();
-        let command = commands::encode(payload, &mut body)?;
+        let command = commands::encode(payload, self.edition, &mut body)?;
         if body.len() > BODY_BYTES_MAX {
             return Err(CommandError::Length);
         }
@@ -239,7 +251,7 @@ impl Codec for Gbt32960 {
             Some(Sent { command, control: (command == CONTROL).then(|| body[TIME_BYTES]) });
         let (edition, vin, body) = (self.edition, &self.vin, &body);
         let frame = Frame { edition, command, flag: REQUEST, vin, encryption: UNENCRYPTED, body };
-        Ok(Command { frame: frame.encode(), has_serial: false, awaits_answer: true })
+        Ok(Command { frame: frame.encode(), is_distinct: false, awaits_answer: true })
     }
 
     fn command_topic(&self) -> String {
@@ -248,5 +260,53 @@ impl Codec for Gbt32960 {
 
     fn response_topic(&self) -> String {
         self.topic("response")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_model::{Millis, UnixMillis};
+
+    use super::*;
+
+    const NOW: Now = Now { mono: Millis(0), wall: UnixMillis(0) };
+
+    fn frame(edition: Edition, command: u8, flag: u8, rest: &[u8]) -> Vec<u8> {
+        let body = &[&[26, 1, 2, 3, 4, 5], rest].concat();
+        Frame { edition, command, flag, vin: b"TESTVEH0000000001", encryption: UNENCRYPTED, body }
+            .encode()
+    }
+
+    fn logged_in(edition: Edition) -> Gbt32960 {
+        let mut codec = Gbt32960::new(false);
+        codec.greet(&frame(edition, VEHICLE_LOGIN, REQUEST, &[]), NOW);
+        codec
+    }
+
+    #[test]
+    fn a_frame_that_is_cut_swallows_no_other() {
+        let (codec, whole) =
+            (logged_in(Edition::Of2016), frame(Edition::Of2016, REPORT, REQUEST, &[7; 20]));
+        for cut in 1..whole.len() {
+            let input = [&whole[..cut], &whole.repeat(2)].concat();
+            assert!(
+                matches!(codec.frame(&input), Framing::Corrupt(bytes) if bytes == cut),
+                "{cut}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_periods_of_reports_are_narrower_in_2025() {
+        for (edition, parameters) in
+            [(Edition::Of2016, &[2, 2, 0, 10, 3, 0, 1][..]), (Edition::Of2025, &[2, 2, 10, 3, 1])]
+        {
+            let (mut codec, json) = (logged_in(edition), r#""Params":[{"0x02":10},{"0x03":1}]"#);
+            let command =
+                codec.command(format!(r#"{{"Action":"Setting",{json}}}"#).as_bytes(), NOW);
+            assert_eq!(Frame::at_front(&command.unwrap().frame).body[TIME_BYTES..], *parameters);
+            let answer = codec.read(&frame(edition, QUERY, SUCCESS, parameters), NOW);
+            assert!(str::from_utf8(&answer.reports[0].payload).unwrap().contains(json));
+        }
     }
 }

@@ -17,6 +17,9 @@ const TRACK: u16 = 0x8202;
 const TEXT: u16 = 0x8300;
 const PASS_THROUGH: u16 = 0x8900;
 
+/// Commands whose answer has the same number, without the highest bit, and no serial.
+const ANSWERED_WITHOUT_SERIAL: [u16; 5] = [QUERY_ATTRIBUTES, 0x8608, 0x8702, 0x8A00, 0x9003];
+
 /// The `text_type` of a notice.
 const NOTICE: u8 = 1;
 
@@ -149,14 +152,26 @@ pub(super) fn is_answer(message: &Message<'_>, to: Awaited) -> bool {
     match (to.id, message.id) {
         (_, TERMINAL_ANSWER) => names_serial && message.body[2..].starts_with(&to.id.to_be_bytes()),
         (QUERY_PARAMETERS, PARAMETERS) | (0x8801, 0x0805) => names_serial,
-        // These answers have no serial.
-        (QUERY_ATTRIBUTES, 0x0107)
-        | (0x8608, 0x0608)
-        | (0x8702, 0x0702)
-        | (0x8A00, 0x0A00)
-        | (0x9003, 0x1003) => true,
+        (asked, given) if ANSWERED_WITHOUT_SERIAL.contains(&asked) => given == asked & 0x7FFF,
         // Its answer is not the report of the same number.
         (PASS_THROUGH, _) => false,
         (asked, given) => asked == given | 0x8000 && names_serial,
+    }
+}
+
+/// Whether no answer to one fits the other. A publisher may give all its commands one serial.
+pub(super) fn are_distinct(one: Awaited, other: Awaited) -> bool {
+    one.serial != other.serial && !(one.id == other.id && ANSWERED_WITHOUT_SERIAL.contains(&one.id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_are_distinct_by_a_serial_that_their_answers_have() {
+        let distinct = |id, serial| are_distinct(Awaited { id, serial: 0 }, Awaited { id, serial });
+        assert!(distinct(TEXT, 1));
+        assert!(!distinct(TEXT, 0) && !distinct(QUERY_ATTRIBUTES, 1));
     }
 }

@@ -170,9 +170,13 @@ impl Codec for Jt808 {
             return Err(CommandError::Length);
         }
         let (id, serial) = (command.id, command.serial.unwrap_or_else(|| self.next_serial()));
-        self.awaited = commands::awaits_answer(id).then_some(Awaited { id, serial });
+        let (sent, awaits_answer) = (Awaited { id, serial }, commands::awaits_answer(id));
+        let is_distinct = self.awaited.is_none_or(|before| commands::are_distinct(before, sent));
+        if awaits_answer {
+            self.awaited = Some(sent);
+        }
         let frame = frame::encode(id, &self.address, serial, &command.body);
-        Ok(Command { frame, has_serial: true, awaits_answer: self.awaited.is_some() })
+        Ok(Command { frame, is_distinct, awaits_answer })
     }
 
     fn command_topic(&self) -> String {

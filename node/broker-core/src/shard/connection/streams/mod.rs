@@ -52,7 +52,7 @@ use verge_mqtt_proto::{Ack, AckKind, CloseCause, Encode, PacketId, ReasonCode, S
 
 use self::api::{StreamCode, StreamEnd, StreamKind, StreamNo, Via};
 use crate::shard::Shard;
-use crate::shard::access::metering::{self, Read};
+use crate::shard::access::metering;
 use crate::shard::api::{ConnId, Output, Pieces};
 use crate::shard::connection::Conn;
 use crate::shard::connection::reason_strings;
@@ -274,8 +274,7 @@ impl Shard {
                     StreamKind::Data => via,
                     StreamKind::Publish => Via::control(via.conn),
                 };
-                let read = Read::of(&event, used);
-                conn.count_read(read);
+                let read = conn.count_read(&event, used);
                 if !self.handle_event(scope, event, now) {
                     metering::take_back(self, via.conn, read);
                     return None;
