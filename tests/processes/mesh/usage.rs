@@ -96,7 +96,8 @@ fn usage_in_a_delta_table_is_what_a_relay_saw_through_handovers_a_partition_and_
         )
     };
     let ((desk, at_desk), (unit, at_unit)) = (node("desk", "regional"), node("unit", "rsu"));
-    let sink = "[[sinks]]\nname = 'usage'\ntype = 'delta'\ntable = 'usage'";
+    let sink = "[[sinks]]\nname = 'usage'\ntype = 'delta'\ntable = 'usage'\n\
+        types = { incarnation = 'long', seq = 'long', from = 'timestamp', to = 'timestamp' }";
     let cloud =
         configured(&site, site.cloud("cloud", &[]), sink).with(["lake.commit_interval=200ms"]);
     let mut nodes = [desk, unit, cloud];
