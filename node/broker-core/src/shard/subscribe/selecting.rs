@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use verge_mesh_proto::crdt::sessions::SubscriptionEntry;
 use verge_mesh_proto::internal::SelectorEntry;
-use verge_mesh_proto::limits::{ENTRY_BYTES_MAX, ENTRY_SUBSCRIPTIONS_MAX};
+use verge_mesh_proto::{ENTRY_BYTES_MAX, ENTRY_SUBSCRIPTIONS_MAX};
 use verge_model::Now;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
