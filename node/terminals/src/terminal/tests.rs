@@ -121,7 +121,7 @@ fn a_packet_is_answered_only_when_all_its_records_are_stored() {
         rig.puback(id, reason);
         assert_eq!(rig.frames(), answer);
     }
-    assert_eq!(rig.counts.frames().last(), Some(("refused", 1)));
+    assert_eq!(rig.counts.frames().find(|(name, _)| *name == "refused"), Some(("refused", 1)));
 }
 
 #[test]

@@ -149,11 +149,29 @@ impl Gbt32960 {
         ["gbt32960/", &self.identity, "/upstream/", last].concat()
     }
 
-    /// Where another frame of this terminal begins within the first bytes of `input`.
-    fn next_start(&self, input: &[u8], before: usize) -> Option<usize> {
-        let marks = [self.edition as u8; 2];
-        let is_start = |head: &[u8]| head.starts_with(&marks) && head[VIN_AT..] == self.vin;
-        input.windows(VIN_AT + VIN_BYTES).take(before).skip(1).position(is_start).map(|at| at + 1)
+    /// Where further frames of this terminal may begin within `frame`, as far as that shows their marks and VIN.
+    fn possible_starts(&self, frame: &[u8]) -> impl Iterator<Item = usize> {
+        let mark = self.edition as u8;
+        memchr::memchr_iter(mark, frame).filter(move |at| {
+            let vin = frame.iter().skip(at + VIN_AT);
+            *at > 0
+                && frame.get(at + 1).is_none_or(|second| *second == mark)
+                && vin.zip(&self.vin).all(|(seen, own)| seen == own)
+        })
+    }
+
+    /// Those of which `frame` shows the whole VIN.
+    fn starts(&self, frame: &[u8]) -> impl Iterator<Item = usize> {
+        self.possible_starts(frame).filter(|at| at + VIN_AT + VIN_BYTES <= frame.len())
+    }
+
+    /// Whether another frame begins within `frame` and does not end in its body. The checksum alone would pass one
+    /// in 256 of the frames that were cut and filled up by the next.
+    fn is_overlapped(&self, frame: &[u8]) -> bool {
+        self.starts(frame).any(|at| {
+            let head = frame[at..].get(..HEAD_BYTES);
+            head.is_none_or(|head| at + HEAD_BYTES + body_bytes(head) + 1 >= frame.len())
+        })
     }
 
     fn publish(&self, frame: &Frame<'_>, last: &str, reading: &mut Reading) {
@@ -185,13 +203,22 @@ impl Codec for Gbt32960 {
         let Some(bytes) = input.get(..HEAD_BYTES).map(body_bytes) else {
             return Framing::Incomplete;
         };
+        // Bytes behind the frame decide nothing, so the result does not depend on how the input is split.
+        let cut = |frame| self.possible_starts(frame).next().map(Framing::Corrupt);
+        if bytes > BODY_BYTES_MAX {
+            return cut(&input[..HEAD_BYTES]).unwrap_or(Framing::Impossible);
+        }
         // The length of a head that was cut is no length.
-        let cut = |before| self.next_start(input, before).map(Framing::Corrupt);
+        let near_head = input.len().min(HEAD_BYTES + (bytes + 1).min(VIN_AT + VIN_BYTES - 1));
+        if let Some(at) = self.starts(&input[..near_head]).next() {
+            return Framing::Corrupt(at);
+        }
         match input.get(..=HEAD_BYTES + bytes) {
-            _ if bytes > BODY_BYTES_MAX => cut(HEAD_BYTES).unwrap_or(Framing::Impossible),
-            Some(frame) if xor(&frame[2..]) == 0 => Framing::Sound(frame.len()),
-            Some(frame) => cut(frame.len()).unwrap_or(Framing::Corrupt(frame.len())),
-            None => cut(HEAD_BYTES).unwrap_or(Framing::Incomplete),
+            Some(frame) if xor(&frame[2..]) == 0 && !self.is_overlapped(frame) => {
+                Framing::Sound(frame.len())
+            }
+            Some(frame) => cut(frame).unwrap_or(Framing::Corrupt(frame.len())),
+            None => Framing::Incomplete,
         }
     }
 
@@ -289,11 +316,21 @@ mod tests {
             (logged_in(Edition::Of2016), frame(Edition::Of2016, REPORT, REQUEST, &[7; 20]));
         for cut in 1..whole.len() {
             let input = [&whole[..cut], &whole.repeat(2)].concat();
-            assert!(
-                matches!(codec.frame(&input), Framing::Corrupt(bytes) if bytes == cut),
-                "{cut}"
-            );
+            let mut verdicts = (1..=input.len())
+                .map(|seen| codec.frame(&input[..seen]))
+                .skip_while(|it| matches!(it, Framing::Incomplete))
+                .peekable();
+            assert!(verdicts.peek().is_some(), "{cut}");
+            assert!(verdicts.all(|it| matches!(it, Framing::Corrupt(at) if at == cut)), "{cut}");
         }
+    }
+
+    #[test]
+    fn a_frame_may_carry_a_whole_other() {
+        let inner = frame(Edition::Of2016, REPORT, REQUEST, &[7; 20]);
+        let outer = frame(Edition::Of2016, 0xC0, REQUEST, &inner);
+        let framing = logged_in(Edition::Of2016).frame(&outer.repeat(2));
+        assert!(matches!(framing, Framing::Sound(bytes) if bytes == outer.len()));
     }
 
     #[test]
