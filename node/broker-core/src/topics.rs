@@ -15,7 +15,7 @@ use crate::rules::Interest;
 use crate::shared::NodeShared;
 use crate::topic_policy::{RuleOutcome, Scope};
 
-/// Places for topics: a few times as many as one thread of a roadside unit meets, 10 B each while
+/// Places for topics: a few times as many as one thread of a roadside unit meets, 8 B each while
 /// empty. Topics that share a place take turns.
 const PLACES: u16 = 4_096;
 
@@ -69,33 +69,11 @@ pub(crate) struct Topics {
     places: Box<[Option<Box<Topic>>]>,
     /// Matches in all of them.
     kept: usize,
-    newcomers: Newcomers,
-}
-
-/// Many topics have one message, such as those of logins and replies. So a topic that comes for the first time is
-/// kept only until the next one does, and for longer when it comes back.
-#[derive(Default)]
-struct Newcomers {
-    /// For each place, a fingerprint of the last topic that has come there.
-    seen: Vec<u16>,
-    /// The place of the latest.
-    latest: Option<u16>,
-}
-
-impl Newcomers {
-    /// Notes a topic that is not kept, and returns the place to clear for it.
-    fn admit(&mut self, name: &str) -> Option<u16> {
-        let (place, fingerprint) = (place_of(name), (hash_of(name) >> 16) as u16 | 1);
-        self.seen.resize(PLACES.into(), 0);
-        let is_back =
-            std::mem::replace(&mut self.seen[usize::from(place)], fingerprint) == fingerprint;
-        if is_back { None } else { self.latest.replace(place) }
-    }
 }
 
 impl Topics {
     pub(crate) fn new() -> Self {
-        Self { places: Box::new([]), kept: 0, newcomers: Newcomers::default() }
+        Self { places: Box::new([]), kept: 0 }
     }
 
     /// A topic, with who gets what `publisher` publishes to it now, where `client` says; to be given
@@ -113,7 +91,19 @@ impl Topics {
             self.kept -= topic.weight;
         }
         let known = found.filter(|topic| topic.name.as_str() == name);
-        let mut topic = known.unwrap_or_else(|| self.unmatched(name, place, shared));
+        let mut topic = known.unwrap_or_else(|| {
+            let known = TopicName::parse_within(name, usize::MAX);
+            Box::new(Topic {
+                name: known.expect("the codec checked it"),
+                reloads: shared.rules.reloads(),
+                rules: shared.rules.for_topic(name),
+                interest: Interest::None,
+                matches: Matches::default(),
+                generation: None,
+                place,
+                weight: 0,
+            })
+        });
         let generation = Some(shared.router.generation());
         if topic.matches.varies || topic.generation != generation {
             if topic.reloads != shared.rules.reloads() {
@@ -148,26 +138,6 @@ impl Topics {
         topic
     }
 
-    /// A topic that is not kept, yet without recipients.
-    #[inline(never)]
-    fn unmatched(&mut self, name: &str, place: u16, shared: &NodeShared) -> Box<Topic> {
-        let passing =
-            self.newcomers.admit(name).and_then(|it| self.places.get_mut(usize::from(it)));
-        if let Some(topic) = passing.and_then(Option::take) {
-            self.kept -= topic.weight;
-        }
-        Box::new(Topic {
-            name: TopicName::parse_within(name, usize::MAX).expect("the codec checked it"),
-            reloads: shared.rules.reloads(),
-            rules: shared.rules.for_topic(name),
-            interest: Interest::None,
-            matches: Matches::default(),
-            generation: None,
-            place,
-            weight: 0,
-        })
-    }
-
     /// A topic as it was kept, if it is of the router's generation: no group has taken a turn for it.
     pub(crate) fn take_known(&mut self, name: &str, shared: &NodeShared) -> Option<Box<Topic>> {
         let generation = Some(shared.router.generation());
@@ -194,8 +164,8 @@ impl Topics {
 
     #[cold]
     fn forget_all(&mut self) {
-        self.places = std::iter::repeat_with(|| None).take(PLACES.into()).collect();
-        self.kept = 0;
+        let places = std::iter::repeat_with(|| None).take(PLACES.into()).collect();
+        *self = Self { places, kept: 0 };
     }
 }
 
@@ -206,15 +176,10 @@ impl fmt::Debug for Topics {
 }
 
 fn place_of(name: &str) -> u16 {
-    hash_of(name) as u16 % PLACES
-}
-
-#[inline(always)]
-fn hash_of(name: &str) -> u64 {
     use std::hash::{BuildHasher, Hasher};
     let mut hasher = rustc_hash::FxBuildHasher.build_hasher();
     hasher.write(name.as_bytes());
-    hasher.finish()
+    hasher.finish() as u16 % PLACES
 }
 
 #[inline(never)]
@@ -290,28 +255,12 @@ mod tests {
         for session in 0..200 {
             subscribe(&shared, "#", session);
         }
-        for number in (0..2_000).chain(0..2_000) {
+        for number in 0..2_000 {
             assert_eq!(sessions(&mut topics, &shared, &format!("t/{number}")).len(), 200);
             assert!(topics.kept <= MATCHES_KEPT_MAX);
             let counted = topics.places.iter().flatten().map(|topic| topic.matches.locals.len());
             assert_eq!(counted.sum::<usize>(), topics.kept);
         }
-    }
-
-    #[test]
-    fn only_topics_that_come_back_stay() {
-        let shared = shared();
-        let mut topics = Topics::new();
-        let mut kept_after = |names: &[&str]| {
-            names.iter().for_each(|name| drop(sessions(&mut topics, &shared, name)));
-            let kept = topics.places.iter().flatten().map(|topic| topic.name.as_str());
-            let mut kept = Vec::from_iter(kept);
-            kept.sort_unstable();
-            kept.concat()
-        };
-        assert_eq!(kept_after(&["a", "b", "c"]), "c");
-        assert_eq!(kept_after(&["a", "b"]), "abc");
-        assert_eq!(kept_after(&["d", "e"]), "abe");
     }
 
     fn shared() -> NodeShared {
