@@ -5,7 +5,8 @@
 //! | is making progress | messages wait in the store |
 //! | is a sealed segment, whose client another node serves | the same |
 //! | has the policy [`reject`](super::reject) | the same, and publishers are refused |
-//! | is absent, stuck or paced | the new message is dropped, or the oldest of the least important |
+//! | is paced | `safety` messages wait in the store; for others, as below |
+//! | is absent or stuck | the new message is dropped, or the oldest of the least important |
 //!
 //! Expired messages make room first. The shard looks for them at most once a second, and only *at hand*:
 //! in memory and in one page of the store. A connection that has yet to acknowledge anything may exceed its
@@ -152,8 +153,7 @@ impl Shard {
         let (queue, full) = (&*session.outbound, self.holds.full.entry(no).or_default());
         full.note_progress(queue);
         let is_acknowledging = now.mono < full.progress_until;
-        let is_held_back =
-            session.conn.is_some() && queue.inflight_len() == 0 && (is_paced || !queue.may_send());
+        let is_held_back = session.conn.is_some() && queue.inflight_len() == 0 && !queue.may_send();
         // The restart has ended a connection that was making progress, which alone takes a queue beyond its
         // bound, or one for which other nodes have kept a backlog since.
         let uptime = now.mono.since(self.holds.started_at);
@@ -164,7 +164,9 @@ impl Shard {
             && (Size::of(queue).exceeds(self.config.queue_bound())
                 || was_connected && entry.message.id.node != self.config.node);
         let is_redirected = session.conn.is_none() && self.holds.is_redirected(no, now.mono);
-        if is_acknowledging || is_held_back || was_interrupted || is_redirected {
+        // No publisher waits for a paced session, so its queue can be full before its first acknowledgement.
+        let is_unstopped = is_paced && is_near_bound(queue, &self.config);
+        if is_acknowledging || is_held_back || was_interrupted || is_redirected || is_unstopped {
             return can_be_stored(entry, &self.shared) || is_near_bound(queue, &self.config);
         }
         let is_reconnecting = session.pending.is_some()
