@@ -215,6 +215,7 @@ impl Planner {
     }
 
     /// Keeps a topic for its next message.
+    #[inline(always)]
     pub(crate) fn keep(&mut self, topic: Box<Topic>) {
         self.topics.keep(topic);
     }

@@ -91,19 +91,7 @@ impl Topics {
             self.kept -= topic.weight;
         }
         let known = found.filter(|topic| topic.name.as_str() == name);
-        let mut topic = known.unwrap_or_else(|| {
-            let known = TopicName::parse_within(name, usize::MAX);
-            Box::new(Topic {
-                name: known.expect("the codec checked it"),
-                reloads: shared.rules.reloads(),
-                rules: shared.rules.for_topic(name),
-                interest: Interest::None,
-                matches: Matches::default(),
-                generation: None,
-                place,
-                weight: 0,
-            })
-        });
+        let mut topic = known.unwrap_or_else(|| unmatched(name, place, shared));
         let generation = Some(shared.router.generation());
         if topic.matches.varies || topic.generation != generation {
             if topic.reloads != shared.rules.reloads() {
@@ -148,6 +136,7 @@ impl Topics {
     }
 
     /// Keeps a topic for its next message.
+    #[inline(always)]
     pub(crate) fn keep(&mut self, topic: Box<Topic>) {
         if topic.name.as_str().len() > TOPIC_BYTES_MAX {
             return;
@@ -173,6 +162,21 @@ impl fmt::Debug for Topics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Topics").field("kept", &self.kept).finish_non_exhaustive()
     }
+}
+
+/// A topic that is not kept, yet without recipients.
+#[inline(never)]
+fn unmatched(name: &str, place: u16, shared: &NodeShared) -> Box<Topic> {
+    Box::new(Topic {
+        name: TopicName::parse_within(name, usize::MAX).expect("the codec checked it"),
+        reloads: shared.rules.reloads(),
+        rules: shared.rules.for_topic(name),
+        interest: Interest::None,
+        matches: Matches::default(),
+        generation: None,
+        place,
+        weight: 0,
+    })
 }
 
 fn place_of(name: &str) -> u16 {

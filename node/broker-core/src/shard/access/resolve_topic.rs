@@ -61,6 +61,7 @@ impl Shard {
     }
 
     /// Whether MQTT 3.1.1 must close the connection for a filter of a SUBSCRIBE or UNSUBSCRIBE.
+    #[inline(always)]
     pub(in crate::shard) fn is_malformed(&self, text: &str, subscribes: bool) -> bool {
         let has_expressions = self.shared.subscribers.has_expressions();
         let Some((filter, _)) = has_expressions.then(|| text.split_once('?')).flatten() else {

@@ -33,8 +33,11 @@ pub(in crate::shard) struct Frames {
 }
 
 impl Frames {
+    #[inline(always)]
     pub(super) fn clear(&mut self) {
-        self.encoded.iter_mut().flatten().for_each(BytesMut::clear);
+        for frame in self.encoded.as_flattened_mut() {
+            frame.clear();
+        }
         self.payload = None;
     }
 

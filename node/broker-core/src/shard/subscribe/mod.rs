@@ -362,6 +362,7 @@ impl Shard {
 
     /// Whether a filter is long, and the session's long ones would have more bytes or levels together than
     /// a client gets: they cost memory, and each publication that meets them time.
+    #[inline(always)]
     fn is_one_too_long(&mut self, id: ConnId, no: SessionNo, filter: &TopicFilter) -> bool {
         let levels = |text: &str| 1 + text.bytes().filter(|byte| *byte == b'/').count();
         let is_long = |text: &str| {

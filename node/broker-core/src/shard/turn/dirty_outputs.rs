@@ -45,7 +45,7 @@ impl<T: Copy> Dirty<T> {
     }
 
     /// An output was given so many packets, one at least.
-    #[inline]
+    #[inline(always)]
     pub(in crate::shard) fn mark(&mut self, output: T, grown: &mut Grown, packets: usize) {
         if grown.packets() < SPARSE_PACKETS {
             if grown.packets() == 0 {
