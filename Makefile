@@ -12,9 +12,10 @@ BIN := $(TARGET)/release
 BUILD_PACKAGES := build-essential pkg-config cmake clang lld libclang-dev libssl-dev zlib1g-dev
 PACKAGING_PACKAGES := python3 file
 CROSS_PACKAGES := g++-aarch64-linux-gnu qemu-user
-LINT_PACKAGES := git python3-venv shellcheck $(if $(shell command -v npm),,nodejs npm)
-TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) python3-pip curl iproute2 openssl valgrind tzdata libfontconfig1 \
-	$(if $(shell command -v mvn),,maven) $(if $(shell command -v javac),,default-jdk-headless)
+LINT_PACKAGES := git shellcheck
+TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) curl iproute2 openssl valgrind tzdata libfontconfig1
+LINT_TOOLS := python3=$(file <.python-version) node=26
+TEST_TOOLS := $(LINT_TOOLS) javac=25 mvn=3.10
 INTEROP_PACKAGES := buildah lintian mmdebstrap systemd-container
 KAFKA_POM := tests/interop/kafka-pom.xml
 QUICK := --release --config deploy/quick.toml
@@ -59,6 +60,7 @@ deps: ## Install what the build needs (Debian packages; needs root or sudo), and
 	@deploy/build-rocksdb.sh
 
 test-deps: deps ## Install the tests' tools, and unpack their servers into the build folder.
+	@tests/require-tools.sh $(TEST_TOOLS)
 	@deploy/install-packages.sh $(TEST_PACKAGES)
 	@deploy/unpack-servers.sh $(TARGET)
 	@cmp -s $(KAFKA_POM) $(TOOLS)/kafka/pom.xml || { rm -rf $(TOOLS)/kafka \
@@ -202,7 +204,7 @@ test-released: test-programs ## The previous release in one mesh with these prog
 
 .PHONY: interop
 INTEROP := $(abspath $(TARGET))/interop
-KEYCLOAK := 26.5.6
+KEYCLOAK := 26.7.3
 KEYCLOAK_ARCHIVE := $(INTEROP)/keycloak-quarkus-dist-$(KEYCLOAK).tar.gz
 interop: test-programs ## Tests with real servers and tools: S3, MongoDB, Keycloak, a Kafka cluster, a function in Rust, packages, image, Compose file, Helm chart, the previous release. Needs root and micromamba.
 	@command -v micromamba >/dev/null || { echo "make interop needs micromamba on PATH"; exit 2; }
@@ -339,6 +341,7 @@ fmt: ## Format the code.
 
 CLIPPY := env CARGO_INCREMENTAL=1 $(CARGO) clippy $(QUICK)
 lint: deps ## Format check and lints, also of the builds without optional features.
+	@tests/require-tools.sh $(LINT_TOOLS)
 	@deploy/install-packages.sh $(LINT_PACKAGES)
 	@$(STEP) "format" 0 $(CARGO) fmt --all --check
 	@$(STEP) "scripts" 0 .ci/lint-scripts.sh $(TOOLS)

@@ -1,5 +1,7 @@
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import module java.base;
+
 import com.hivemq.client.mqtt.MqttGlobalPublishFilter;
 import com.hivemq.client.mqtt.datatypes.MqttQos;
 import com.hivemq.client.mqtt.datatypes.MqttUtf8String;
@@ -12,29 +14,12 @@ import com.hivemq.client.mqtt.mqtt5.exceptions.Mqtt5DisconnectException;
 import com.hivemq.client.mqtt.mqtt5.lifecycle.Mqtt5ClientConnectedContext;
 import com.hivemq.client.mqtt.mqtt5.lifecycle.Mqtt5ClientDisconnectedContext;
 import com.hivemq.client.mqtt.mqtt5.message.connect.Mqtt5Connect;
-import java.io.FileInputStream;
-import java.net.InetSocketAddress;
-import java.nio.file.Files;
-import java.nio.file.Path;
-import java.security.KeyFactory;
-import java.security.KeyStore;
-import java.security.cert.Certificate;
-import java.security.cert.CertificateFactory;
-import java.security.spec.PKCS8EncodedKeySpec;
-import java.util.Base64;
-import java.util.List;
-import java.util.Optional;
-import java.util.Scanner;
-import java.util.concurrent.Executors;
-import java.util.concurrent.TimeUnit;
-import javax.net.ssl.KeyManagerFactory;
-import javax.net.ssl.TrustManagerFactory;
 
 /**
  * A vehicle that prints its commands and the warnings around it, and keeps its session from node to node.
  * It reads its position from standard input, as lines of LAT,LON.
  */
-public class Vehicle {
+class Vehicle {
     private static final Mqtt5UserProperty STEER = Mqtt5UserProperty.of("verge-steer", "1");
 
     private final List<String> nodes;
@@ -65,7 +50,7 @@ public class Vehicle {
                 .addDisconnectedListener(it -> onDisconnect((Mqtt5ClientDisconnectedContext) it))
                 .buildAsync();
         // Before connecting, because queued messages follow the CONNACK at once.
-        client.publishes(MqttGlobalPublishFilter.ALL, it -> System.out.println(
+        client.publishes(MqttGlobalPublishFilter.ALL, it -> IO.println(
                 it.getTopic().toString().startsWith("fleet/v2x/denm/") ? "warning: " + it.getTopic()
                         : "command: " + new String(it.getPayloadAsBytes(), UTF_8)));
         client.connect(connect).join();
@@ -95,7 +80,7 @@ public class Vehicle {
         var connAck = context.getConnAck();
         var node = context.getClientConfig().getConnectionConfig().orElseThrow()
                 .getTransportConfig().getServerAddress();
-        System.out.println((connAck.isSessionPresent() ? "resumed" : "new")
+        IO.println((connAck.isSessionPresent() ? "resumed" : "new")
                 + " session at " + node.getHostString() + ":" + node.getPort());
         for (var property : connAck.getUserProperties().asList()) {
             if (property.getName().toString().equals("verge-token")) {
@@ -105,7 +90,7 @@ public class Vehicle {
     }
 
     void onDisconnect(Mqtt5ClientDisconnectedContext context) {
-        System.out.println("disconnected: " + context.getCause().getMessage());
+        IO.println("disconnected: " + context.getCause().getMessage());
         Optional<MqttUtf8String> redirect = Optional.empty();
         if (context.getCause() instanceof Mqtt5DisconnectException closed) {
             redirect = closed.getMqttMessage().getServerReference();
@@ -162,7 +147,7 @@ public class Vehicle {
         }
     }
 
-    public static void main(String[] args) throws Exception {
+    static void main(String[] args) throws Exception {
         if (args.length < 3 || System.getenv("MQTT_PASSWORD") == null && System.getenv("MQTT_CERT") == null) {
             System.err.println(
                     "usage: [MQTT_PASSWORD=...] [MQTT_CERT=FILE MQTT_KEY=FILE] Vehicle.java NAME CA_FILE HOST:PORT...");

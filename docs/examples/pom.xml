@@ -4,6 +4,9 @@
   <groupId>verge</groupId>
   <artifactId>vehicle</artifactId>
   <version>1</version>
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>com.hivemq</groupId>

@@ -26,7 +26,14 @@ fn build_detector(module: &Path) -> bool {
     };
     Command::new("clang")
         .env("PATH", path)
-        .args(["--target=wasm32", "-O2", "-nostdlib", "-ffreestanding", "-mbulk-memory"])
+        .args([
+            "--target=wasm32",
+            "-std=c2x",
+            "-O2",
+            "-nostdlib",
+            "-ffreestanding",
+            "-mbulk-memory",
+        ])
         .args(["-Wl,--no-entry", "-Wl,--strip-all", "../functions/guest/c/stopped_vehicle.c", "-o"])
         .arg(module)
         .status()

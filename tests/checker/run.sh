@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the checker's oracles, then runs it once (docs/internals/testing.md). Needs Python 3.11 or
+# Tests the checker's oracles, then runs it once (docs/internals/testing.md). Needs Python 3.14 or
 # later.
 #
 # Usage: tests/checker/run.sh BIN_DIR EVIDENCE_DIR [OPTION...]    (--help lists the options)

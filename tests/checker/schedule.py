@@ -4,11 +4,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import StrEnum, auto
 from random import Random
-from typing import TypeVar
 
 from .layout import Place, Role
-
-T = TypeVar("T")
 
 # Three rounds then have every kind of fault.
 FAULTS_PER_ROUND = 3
@@ -83,7 +80,7 @@ def fault(kind: FaultKind, places: list[Place], secs_max: float, dice: Random) -
     )
 
 
-def deal(cards: list[T], dice: Random) -> Iterator[T]:
+def deal[T](cards: list[T], dice: Random) -> Iterator[T]:
     """Gives every card before it gives any again."""
     while True:
         yield from dice.sample(cards, len(cards))

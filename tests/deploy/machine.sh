@@ -10,8 +10,8 @@ umask 022
 
 # Neither these nor their dependencies add a unit, an init script or a cron job to Debian's base system.
 # See to that before adding one; any other package belongs in deploy/unpack-servers.sh.
-harmless=(curl build-essential pkg-config cmake clang lld libclang-dev libssl-dev zlib1g-dev python3 python3-venv
-    python3-pip git nodejs npm shellcheck iproute2 openssl valgrind file tzdata libfontconfig1)
+harmless=(curl build-essential pkg-config cmake clang lld libclang-dev libssl-dev zlib1g-dev python3
+    git shellcheck iproute2 openssl valgrind file tzdata libfontconfig1)
 
 script() {
     mkdir -p "$(dirname "$1")"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests verge and verge-cloud with other programs: Sail and DuckDB on a live table, Apache Kafka
 # with SASL, TLS and ACLs, and a function that Rust's compiler built.
-# Needs Python 3.11 or later, Java 17 or later, and Kafka's jars in BUILD_DIR/kafka (`make test-deps`).
+# Needs Python 3.14 or later, Java 25 or later, and Kafka's jars in BUILD_DIR/kafka (`make test-deps`).
 #
 # Usage: tests/interop/run.sh BIN_DIR BUILD_DIR [OPTION...]
 #

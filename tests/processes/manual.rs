@@ -208,7 +208,7 @@ fn run_script(site: &Site, script: &str) -> String {
     let deadline = now() + SOON * 2;
     while shell.try_wait().expect("a child can be waited for").is_none() {
         if now() > deadline {
-            kill_process_group(Pid::from_child(&shell), Signal::Kill).expect("the group exists");
+            kill_process_group(Pid::from_child(&shell), Signal::KILL).expect("the group exists");
             break;
         }
         pause(millis(25));

@@ -10,7 +10,7 @@ use crate::python::python_with;
 use crate::site::Site;
 
 /// What is installed from PyPI.
-pub(crate) const PAHO: &str = "paho-mqtt==2.1.0";
+pub(crate) const PAHO: &str = "paho-mqtt==2.2.0";
 
 #[test]
 fn paho_sends_and_receives_qos_2() {

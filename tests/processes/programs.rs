@@ -20,8 +20,8 @@ pub(crate) fn verge_cloud() -> PathBuf {
 /// The folder of the build that this test belongs to: `target/release`.
 pub(crate) fn build_dir() -> PathBuf {
     let test = std::env::current_exe().expect("a running program has a path");
-    // target/release/deps/processes-0123456789abcdef
-    test.ancestors().nth(2).expect("a test is built two folders deep").to_owned()
+    // target/release/build/verge-tests/HASH/out/processes-HASH
+    test.ancestors().nth(5).expect("a test is built five folders deep").to_owned()
 }
 
 fn built(name: &str) -> PathBuf {

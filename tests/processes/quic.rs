@@ -16,7 +16,7 @@ use crate::site::Site;
 use crate::time::{eventually, until};
 
 /// What is installed from PyPI.
-const AIOQUIC: &str = "aioquic==1.7.2";
+const AIOQUIC: &str = "aioquic==1.11.0";
 
 /// Handshakes that are begun and left, more than the 512 that a node takes from unproven addresses.
 const HALF_OPEN: u64 = 600;

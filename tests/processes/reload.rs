@@ -179,7 +179,7 @@ fn signals_right_after_the_ready_line_are_handled() {
         let mut line = String::new();
         let stdout = node.0.stdout.as_mut().expect("a pipe");
         BufReader::new(stdout).read_line(&mut line).expect("a line of text");
-        for signal in [Signal::Hup, Signal::Term] {
+        for signal in [Signal::HUP, Signal::TERM] {
             kill_process(pid, signal).expect("a child can be signalled");
         }
         assert!(line.starts_with("ready "), "{line}");

@@ -33,15 +33,14 @@ sources="$(mktemp -d)"
 trap 'rm -rf "$target" "$sources"' EXIT
 
 mkdir "$target/release"
-if [ -d "$build_dir/release/deps" ]; then
+if [ -d "$build_dir/release/build" ]; then
     (
         cd "$build_dir/release"
         # Cargo's own lock keeps other builds out meanwhile.
         exec 9>>.cargo-lock
         flock 9
-        # No hard links, because cargo rewrites files in place. Test programs have no extension.
-        find .fingerprint build deps -mindepth 1 -maxdepth 1 ! -name 'verge*' ! -name 'libverge*' \
-            \( -type d -o -name '*.*' \) \
+        # No hard links, because cargo rewrites files in place.
+        find build -mindepth 1 -maxdepth 1 ! -name 'verge*' \
             -exec cp --archive --reflink=auto --parents --target-directory "$target/release" {} +
     )
 fi

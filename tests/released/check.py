@@ -28,12 +28,14 @@ def libraries(cargo):
     metadata = json.loads(output(cargo[0], "metadata", "--locked", "--format-version=1"))
     members = set(metadata["workspace_members"])
     wanted = members.union(*(it["dependencies"] for it in metadata["resolve"]["nodes"] if it["id"] in members))
-    files = {}
+    files, folders = {}, set()
     for message in map(json.loads, output(*cargo, "--message-format=json-render-diagnostics").splitlines()):
+        folders.update(Path(file).parent for file in message.get("filenames", []))
         is_wanted = message["reason"] == "compiler-artifact" and message["package_id"] in wanted
         if is_wanted and "lib" in message["target"]["kind"] and not message["profile"]["test"]:
             files[message["target"]["name"]] = Path(message["filenames"][-1])
-    return [f"-Ldependency={files['bytes'].parent}", *(f"--extern={name}={file}" for name, file in files.items())]
+    searched = [f"-Ldependency={folder}" for folder in sorted(folders)]
+    return [*searched, *(f"--extern={name}={file}" for name, file in files.items())]
 
 
 def guest_library(work):

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the programs of a release in one mesh with the present ones, on loopback, and an upgrade
-# from that release. Needs Python 3.11 or later.
+# from that release. Needs Python 3.14 or later.
 #
 # Usage: tests/released/run.sh COMMIT RELEASED_DIR BIN_DIR BUILD_DIR [OPTION...]
 #

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests V2X on a mesh of real nodes on loopback, with the Paho client and with CAMs and DENMs from
-# an independent encoder, v2xflexstack. Needs Python 3.11 or later.
+# an independent encoder, v2xflexstack. Needs Python 3.14 or later.
 #
 # Usage: tests/v2x/run.sh BIN_DIR BUILD_DIR [OPTION...]
 #

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs stock clients, and the examples of docs/develop/vehicles.md, against real nodes on loopback.
-# Needs Maven, JDK 17 or later, npm, and on PATH mosquitto_sub and haproxy.
+# Needs Maven, JDK 25 or later, npm, and on PATH mosquitto_sub and haproxy.
 #
 # Usage: tests/vehicles/run.sh BIN_DIR BUILD_DIR [OPTION...]
 #

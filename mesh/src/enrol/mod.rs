@@ -33,7 +33,7 @@ impl OwnKey {
     /// # Errors
     /// The text is no key.
     pub fn new(pem: Option<&str>) -> Result<Self, PkiError> {
-        Ok(Self(pem.map_or_else(rcgen::KeyPair::generate, rcgen::KeyPair::from_pem)?))
+        Ok(Self(pem.map_or_else(pki::new_key, rcgen::KeyPair::from_pem)?))
     }
 
     /// The private key in PEM.

@@ -140,7 +140,7 @@ fn chains_are_ordered_from_the_key_and_lose_duplicates() {
         params.is_ca = if is_ca { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::NoCa };
         params
     };
-    let new_key = || rcgen::KeyPair::generate().unwrap();
+    let new_key = || crate::pki::new_key().unwrap();
     let (root_key, leaf_key) = (new_key(), new_key());
     let root_key_pem = root_key.serialize_pem();
     let root = CertifiedIssuer::self_signed(params("root", true), root_key).unwrap();

@@ -50,7 +50,7 @@ pub fn dev_identity(home: &Path, node: &NodeId) -> Result<MeshIdentity, PkiError
     let authority = Authority::open(CaFolder::new(&dir))?;
     let mut params = node_params(node)?;
     let validity = Validity::days(DEV_VALIDITY_DAYS);
-    let key = rcgen::KeyPair::generate()?;
+    let key = super::new_key()?;
     let (cert, _) = sign(&authority, "node", &key, &mut params, validity)?;
     let key = key.serialize_pem();
     let unusable =

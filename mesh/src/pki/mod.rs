@@ -154,7 +154,7 @@ pub fn init_ca(dir: &Path) -> Result<(), PkiError> {
     for path in [&paths.cert, &paths.key, &paths.index, &paths.crl] {
         files::refuse_existing(path)?;
     }
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     // Two authorities with one name would turn "unknown authority" into "bad signature".
@@ -235,7 +235,7 @@ pub fn revoke(ca_dir: &Path, cert_pem: &Path) -> Result<PathBuf, PkiError> {
 pub fn unlisted_client(ca_dir: &Path, common_name: &str) -> Result<String, PkiError> {
     let authority = Authority::open(CaFolder::new(ca_dir))?;
     let mut params = named(common_name, &[ExtendedKeyUsagePurpose::ClientAuth])?;
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     let (cert, _) = sign(&authority, "client", &key, &mut params, Validity::default())?;
     Ok(cert + &key.serialize_pem())
 }
@@ -265,7 +265,7 @@ fn issue(
         other => other?,
     }
 
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     let (cert, entry) = sign(&authority, kind, &key, &mut params, validity)?;
     let mut entries = index::load(&authority.paths.index)?;
     entries.push(entry);
@@ -383,6 +383,11 @@ fn hex(bytes: &[u8]) -> String {
 
 fn unhex(text: &str) -> Vec<u8> {
     hex::decode(text).unwrap_or_default()
+}
+
+/// A key on P-256, the only curve that enrolment accepts.
+pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 #[cfg(test)]

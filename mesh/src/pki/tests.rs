@@ -172,3 +172,15 @@ fn security_a_development_key_that_others_read_is_refused() {
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
     assert!(matches!(dev_ca(home.path()), Err(PkiError::Shared { .. })));
 }
+
+#[test]
+fn new_keys_are_on_p256() {
+    let dir = tempfile::tempdir().unwrap();
+    let (ca, out) = (dir.path().join("ca"), dir.path().join("out"));
+    init_ca(&ca).unwrap();
+    let issued = issue_node(&ca, &"rsu-1".parse().unwrap(), Validity::default(), &out).unwrap();
+    let stored = [ca.join("ca.key"), issued.key].map(|path| fs::read_to_string(path).unwrap());
+    for pem in stored.into_iter().chain([crate::enrol::OwnKey::new(None).unwrap().to_pem()]) {
+        assert_eq!(KeyPair::from_pem(&pem).unwrap().algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
+}

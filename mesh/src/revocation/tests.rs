@@ -17,7 +17,7 @@ struct Holder {
 
 impl Holder {
     fn new(name: &str, serial: u64, parent: Option<&Self>) -> Self {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let (mut params, key) = (CertificateParams::default(), crate::pki::new_key().unwrap());
         params.distinguished_name.push(DnType::CommonName, name);
         (params.serial_number, params.is_ca) =
             (Some(serial.into()), IsCa::Ca(BasicConstraints::Unconstrained));

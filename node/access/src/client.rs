@@ -115,7 +115,7 @@ impl<'a> Client<'a> {
     #[must_use]
     pub fn value(&self, name: &str) -> Option<Cow<'a, str>> {
         let certificate = self.login.certificate.as_ref();
-        let address = Some(self.peer).filter(|_| !self.login.behind_proxy);
+        let address = (!self.login.behind_proxy).then_some(self.peer);
         let value = match name {
             "clientid" => self.client_id.into(),
             "username" => self.username?.into(),

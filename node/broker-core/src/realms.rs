@@ -126,7 +126,9 @@ impl Seat {
     pub(crate) fn take(usage: Arc<Usage>, replaces: bool) -> Option<Self> {
         let before = usage.connections.change(0, 1);
         let max = usage.connections.max();
-        Some(Self(usage)).filter(|_| replaces || max == 0 || before < max)
+        // Made in any case, because dropping it takes the count back.
+        let counted = Self(usage);
+        (replaces || max == 0 || before < max).then_some(counted)
     }
 
     pub(crate) fn usage(&self) -> &Arc<Usage> {

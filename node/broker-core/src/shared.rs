@@ -429,7 +429,7 @@ impl NodeShared {
             if last < floor || last - floor > STAMP_LEAD_MAX { floor } else { last + 1 }
         };
         let last =
-            self.stamp.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+            self.stamp.try_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
         Hlc(next(last.unwrap_or_else(|last| last)))
     }
 

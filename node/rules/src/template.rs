@@ -48,7 +48,7 @@ impl FieldPath {
                 None => {
                     let is_plain = |ch: char| ch.is_alphanumeric() || ch == '_' || ch == '-';
                     let end = rest.find(|ch| !is_plain(ch)).unwrap_or(rest.len());
-                    Some(rest.split_at(end)).filter(|_| end > 0)?
+                    (end > 0).then(|| rest.split_at(end))?
                 }
             };
             keys.push(key.to_owned());

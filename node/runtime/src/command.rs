@@ -32,7 +32,6 @@ impl Failure {
     }
 
     /// Tells the user, and gives the exit status.
-    #[must_use]
     pub fn report(&self, program: &str) -> ExitCode {
         // Whatever an error is made of, the user gets one line.
         let line: Vec<&str> = self.line.split_whitespace().collect();

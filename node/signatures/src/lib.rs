@@ -65,8 +65,7 @@ impl Verifier {
     pub fn verify(&self, payload: &[u8], now: u64) -> Verdict {
         let frame = Frame::of(payload).unwrap_or_default();
         let bytes = frame.secured.strip_prefix(&[3, 0x81]).ok_or(Unverified::Unsigned)?;
-        let signed =
-            Some(bytes).filter(|_| payload.len() <= PAYLOAD_BYTES_MAX).and_then(Signed::read);
+        let signed = (payload.len() <= PAYLOAD_BYTES_MAX).then_some(bytes).and_then(Signed::read);
         let signed = signed.ok_or(Unverified::Malformed)?;
         let is_fresh = self.is_fresh(&signed, now);
         let station = self.station(signed.signatory)?;

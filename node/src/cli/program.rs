@@ -77,7 +77,6 @@ pub(super) enum Pki {
 }
 
 /// The `verge` program. `give_back` makes its allocator return freed pages to the system.
-#[must_use]
 pub fn main(commit: &str, give_back: fn()) -> ExitCode {
     dispatch(parsed(&matches(command(), commit, FEATURES)), give_back)
         .unwrap_or_else(|it| it.report("verge"))

@@ -29,7 +29,7 @@ impl Stall {
     pub(super) fn check(&self) -> bool {
         let count = |it| (it > 0).then_some(it + 1);
         self.0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, count)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, count)
             .is_ok_and(|it| it > CHECKS_MAX)
     }
 

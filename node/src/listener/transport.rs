@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Buf;
-use rustix::event::{PollFd, PollFlags};
+use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::net::{RecvFlags, SendFlags};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -162,7 +162,9 @@ impl Socket {
         }
         let Home::Shard { stream, ended, .. } = &self.0 else { return false };
         let mut watched = [PollFd::new(stream, PollFlags::RDHUP)];
-        *ended || ask && rustix::event::poll(&mut watched, 0).is_ok_and(|ready| ready > 0)
+        let at_once = Timespec::default();
+        *ended
+            || ask && rustix::event::poll(&mut watched, Some(&at_once)).is_ok_and(|ready| ready > 0)
     }
 
     /// What a shard watches.
@@ -194,7 +196,8 @@ fn lost<T>() -> Poll<io::Result<T>> {
 /// The system call itself, as in [`send`]: the C library's is a point at which threads may be cancelled, which takes
 /// two atomic operations each time.
 fn recv(stream: &std::net::TcpStream, space: &mut [u8]) -> io::Result<usize> {
-    Ok(rustix::net::recv(stream, space, RecvFlags::empty())?)
+    let (read, _) = rustix::net::recv(stream, space, RecvFlags::empty())?;
+    Ok(read)
 }
 
 fn send(stream: &std::net::TcpStream, bytes: &[u8]) -> io::Result<usize> {

@@ -10,7 +10,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags, EventVec};
+use rustix::buffer::spare_capacity;
+use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::io::Errno;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
@@ -43,7 +44,7 @@ pub(super) struct Sockets {
     epoll: AsyncFd<OwnedFd>,
     /// By [`Purpose`]. The runtime rounds waits up, and wakes the thread once more for each new timer.
     timers: [OwnedFd; 2],
-    events: EventVec,
+    events: Vec<Event>,
 }
 
 impl Sockets {
@@ -67,7 +68,7 @@ impl Sockets {
                                        descriptor; an `OwnedFd` that nobody else has does not"
         )]
         let epoll = AsyncFd::with_interest(epoll, Interest::READABLE)?;
-        Ok(Self { epoll, timers, events: EventVec::with_capacity(EVENTS_MAX) })
+        Ok(Self { epoll, timers, events: Vec::with_capacity(EVENTS_MAX) })
     }
 
     /// Wakes who waits in [`Sockets::poll`] after so long, which is less than a second and more than nothing.
@@ -104,8 +105,8 @@ impl Sockets {
         mut became_ready: impl FnMut(ConnId, Ready),
     ) -> io::Result<()> {
         while let Poll::Ready(guard) = self.epoll.poll_read_ready(cx) {
-            let is_all = match epoll::wait(self.epoll.get_ref(), &mut self.events, 0) {
-                Ok(()) => self.events.len() < EVENTS_MAX,
+            let is_all = match read_events(self.epoll.get_ref(), &mut self.events) {
+                Ok(count) => count < EVENTS_MAX,
                 Err(Errno::INTR) => continue,
                 Err(error) => return Err(error.into()),
             };
@@ -127,8 +128,8 @@ impl Sockets {
         &mut self,
         mut became_ready: impl FnMut(ConnId, Ready),
     ) -> io::Result<usize> {
-        match epoll::wait(self.epoll.get_ref(), &mut self.events, 0) {
-            Ok(()) => {}
+        match read_events(self.epoll.get_ref(), &mut self.events) {
+            Ok(_) => {}
             Err(Errno::INTR) => return Ok(0),
             Err(error) => return Err(error.into()),
         }
@@ -145,4 +146,10 @@ impl Sockets {
             became_ready(ConnId(event.data.u64()), Ready { read, ended });
         }
     }
+}
+
+/// Replaces `events` with those that are pending, without waiting.
+fn read_events(epoll: &OwnedFd, events: &mut Vec<Event>) -> Result<usize, Errno> {
+    events.clear();
+    epoll::wait(epoll, spare_capacity(events), Some(&Timespec::default()))
 }

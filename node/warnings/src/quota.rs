@@ -28,7 +28,7 @@ impl Account {
     /// That of a principal. An anonymous client, a bridge or a function has one of its own.
     pub(super) fn of(author: &str) -> Self {
         let (client_id, Principal { name, realm, .. }) = Principal::of_author(author);
-        let client_id = Some(client_id).filter(|_| name.is_none_or(|it| it == RULE_PRINCIPAL));
+        let client_id = name.is_none_or(|name| name == RULE_PRINCIPAL).then_some(client_id);
         let tag = u64::from(realm_tag(realm)) << TAG_SHIFT;
         Self { hash: tag, is_anonymous: name.is_none() }.derived(hash(&(name, realm, client_id)))
     }

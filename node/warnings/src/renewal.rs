@@ -28,7 +28,7 @@ pub(crate) fn rank(
 ) -> Rank {
     let age = record.raised.map_or(0, |since| stored.rank.renewed.saturating_sub(since.0));
     // What is cut short goes to every node.
-    let age = Some(Duration::from_millis(age)).filter(|_| !record.is_cut_short());
+    let age = (!record.is_cut_short()).then(|| Duration::from_millis(age));
     let waited = Duration::from_millis(signed_at.saturating_sub(stored.rank.renewed));
     match waited > period(age, period_max) {
         true => Rank { renewed: signed_at, ..stored.rank },

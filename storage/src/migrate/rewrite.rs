@@ -164,7 +164,7 @@ pub(crate) mod limited {
 
         fn commit(&self, batches: &[Batch], sync: bool) -> Result<Vec<Committed>, StoreError> {
             let spent = |left: usize| left.checked_sub(1);
-            if self.commits.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spent).is_err() {
+            if self.commits.try_update(Ordering::Relaxed, Ordering::Relaxed, spent).is_err() {
                 return Err(StoreError::Io { detail: "it was cut".into() });
             }
             self.store.commit(batches, sync)

@@ -25,9 +25,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-GMQTT, AEDES, MQTTJS, PAHO, AIOMQTT, RUMQTTC = "0.8.0", "1.2.0", "5.16.0", "2.1.0", "2.5.1", "0.25.1"
+GMQTT, AEDES, MQTTJS, PAHO, AIOMQTT, RUMQTTC = "0.10.0", "1.2.0", "5.18.1", "2.2.0", "2.5.1", "0.25.1"
 # As tests/processes/quic.rs has it.
-AIOQUIC = "1.7.2"
+AIOQUIC = "1.11.0"
 SCHEMES = ["tcp", "tls", "ws", "wss", "quic"]
 TRANSPORTS = ["tcp", "tcp, cut", "tls", "ws", "wss", "quic"]
 SECONDS_MAX = {"suite": 900, "case": 120}
@@ -147,7 +147,7 @@ class Cache:
     def node_modules(self):
         # The others are what Aedes' tests load; mqemitter, which one file asks for, wants a version
         # of wildcard-match that the registry does not have.
-        packages = [f"mqtt@{MQTTJS}", "mqtt-packet@9.0.2", "ws@8.23.0", "aedes-packet@4.0.1",
+        packages = [f"mqtt@{MQTTJS}", "mqtt-packet@9.0.2", "ws@8.23.4", "aedes-packet@4.0.1",
                     "aedes-persistence@11.0.0"]
 
         def make(draft):

@@ -68,11 +68,12 @@ async def quic(host, port, ca):
     from aioquic.quic.connection import QuicConnection
 
     class Connection(QuicConnectionProtocol):
+        readers = ()
+
         def quic_event_received(self, event):
-            readers = self._stream_readers.values()
             broken = isinstance(event, events.ConnectionTerminated) and event.error_code
             if broken or isinstance(event, events.StreamReset):
-                for reader in readers:
+                for reader in self.readers:
                     reader.set_exception(ConnectionResetError())
             else:
                 super().quic_event_received(event)
@@ -93,7 +94,9 @@ async def quic(host, port, ca):
     except ConnectionError:
         connection._transport.close()
         raise
-    return connection, *await connection.create_stream()
+    reader, writer = await connection.create_stream()
+    connection.readers = [reader]
+    return connection, reader, writer
 
 
 class Relay:

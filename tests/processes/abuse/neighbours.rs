@@ -2,7 +2,9 @@
 
 use std::io::{Read as _, Write as _};
 
-use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags, EventVec};
+use rustix::buffer::spare_capacity;
+use rustix::event::Timespec;
+use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use verge_mqtt_proto::Packet;
 
 use super::floods::transient;
@@ -195,9 +197,11 @@ fn order_of_writes(node: &Node, crowd: &[Raw], topics: &[&str]) -> Vec<usize> {
     });
     sources.iter_mut().for_each(|(raw, topic)| raw.send(&transient(topic, b"m")));
     node.signal("CONT");
-    let (mut events, mut order) = (EventVec::with_capacity(crowd.len()), Vec::new());
+    let (mut events, mut order) = (Vec::with_capacity(crowd.len()), Vec::new());
     until("all have theirs", || {
-        epoll::wait(&watch, &mut events, 0).expect("it is an epoll");
+        events.clear();
+        epoll::wait(&watch, spare_capacity(&mut events), Some(&Timespec::default()))
+            .expect("it is an epoll");
         order.extend(events.iter().map(|event| event.data.u64() as usize));
         order.len() == crowd.len()
     });

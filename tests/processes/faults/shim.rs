@@ -131,7 +131,10 @@ fn library() -> &'static PathBuf {
         // Other tests may be loading it.
         let draft = library.with_extension(std::process::id().to_string());
         let mut compile = installed("cc");
-        compile.args(["-O1", "-shared", "-fPIC", "-o"]).arg(&draft).args([source, "-ldl"]);
+        compile
+            .args(["-std=gnu23", "-O1", "-shared", "-fPIC", "-o"])
+            .arg(&draft)
+            .args([source, "-ldl"]);
         output_of(&mut compile);
         fs::rename(draft, &library).expect("the build folder can be written");
         library

@@ -18,7 +18,7 @@ const SHADOW: &str = "/things/car/shadow";
 
 #[test]
 fn aws_s_sdk_begins_a_job_at_one_unit_and_ends_it_at_the_next() {
-    let (site, python) = (Site::new(), python_with("awsiotsdk==1.31.0"));
+    let (site, python) = (Site::new(), python_with("awsiotsdk==1.31.2"));
     let [head, a, b] = mesh(&site, USERS);
     head.post("/api/v1/users", &json!({"user_id": "car", "password": "right", "roles": ["bus"]}));
     until("the units know the user", || [&a, &b].iter().all(|it| it.list("users").len() == 1));

@@ -27,7 +27,7 @@ pub(crate) fn python(server: &Server, code: &str) -> String {
         server.addr
     );
     output_of(
-        std::process::Command::new(python_with("confluent-kafka==2.12.0"))
+        std::process::Command::new(python_with("confluent-kafka==2.16.2"))
             .args(["-c", &format!("{head}\n{code}")]),
     )
 }

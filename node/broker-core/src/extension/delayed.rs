@@ -83,7 +83,7 @@ impl DelayedBounds {
         let more = |max: u64, by: u64| move |now: u64| now.checked_add(by).filter(|n| *n <= max);
         let bytes = bytes as u64;
         let fits = |counter: &AtomicU64, max, by| {
-            counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more(max, by)).is_ok()
+            counter.try_update(Ordering::Relaxed, Ordering::Relaxed, more(max, by)).is_ok()
         };
         if !fits(&self.messages, self.messages_max, 1) {
             return false;

@@ -84,7 +84,7 @@ impl RowClock {
     pub(crate) fn next(&self, author: Author, now: Now) -> u64 {
         let time = self.time(now);
         let follow = |last: u64| if last > time + LEAD_MAX { time } else { time.max(last + 1) };
-        let before = self.of(author).fetch_update(Relaxed, Relaxed, |last| Some(follow(last)));
+        let before = self.of(author).try_update(Relaxed, Relaxed, |last| Some(follow(last)));
         follow(before.unwrap_or(0))
     }
 

@@ -57,5 +57,5 @@ pub(super) fn by_name(one: &ClientKey, other: &ClientKey) -> Ordering {
 }
 
 fn whole_name(key: &ClientKey) -> impl Iterator<Item = u8> {
-    key.name().into_iter().flat_map(|name| name.bytes().chain([b'/'])).chain(key.client_id.bytes())
+    key.name().into_iter().flat_map(|name| name.bytes().chain(*b"/")).chain(key.client_id.bytes())
 }

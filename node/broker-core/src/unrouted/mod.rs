@@ -141,7 +141,7 @@ impl UnroutedLog {
     /// Stores a message, unless the log has just closed.
     pub(crate) fn add(&mut self, row: &Row, seq: u64, node: &Unrouted, batch: &mut Batch) -> bool {
         let is_open = |word: u64| self.phase != Phase::Closed || word & LACKS_ROUTES != 0;
-        let counted = node.0.fetch_update(Ordering::AcqRel, Ordering::Acquire, |word| {
+        let counted = node.0.try_update(Ordering::AcqRel, Ordering::Acquire, |word| {
             is_open(word).then_some(word + 1)
         });
         if counted.is_err() {

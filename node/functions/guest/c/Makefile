@@ -2,7 +2,8 @@
 
 CLANG ?= clang
 OUT ?= .
-FLAGS := --target=wasm32 -O2 -nostdlib -ffreestanding -mbulk-memory -Wall -Wextra \
+# c2x is C23, by the name that Debian's clang knows.
+FLAGS := --target=wasm32 -std=c2x -O2 -nostdlib -ffreestanding -mbulk-memory -Wall -Wextra \
 	-Wl,--no-entry -Wl,--strip-all
 MODULES := $(patsubst %.c,$(OUT)/%.wasm,$(wildcard *.c))
 

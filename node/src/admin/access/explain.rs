@@ -217,7 +217,7 @@ async fn authenticate(
         let verdict = blocking(move || users.check_password(&check, Millis(0))).await?;
         let wrong = "the user or the password is wrong".to_owned();
         return plain(
-            Some(principal).filter(|_| verdict == PasswordVerdict::Right).ok_or(wrong),
+            (verdict == PasswordVerdict::Right).then_some(principal).ok_or(wrong),
             "auth.users_file",
         );
     }

@@ -101,7 +101,7 @@ fn replace(path: &Path, old: &File, about: &Metadata, text: &str) -> io::Result<
     fchown(file, Some(about.uid()), Some(about.gid()))?;
     let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
     for name in ACCESS_ATTRIBUTES {
-        if let Ok(size) = fgetxattr(old, name, &mut value) {
+        if let Ok(size) = fgetxattr(old, name, &mut value[..]) {
             // `write` then overwrites the file, which keeps the attribute.
             fsetxattr(file, name, &value[..size], XattrFlags::empty())
                 .map_err(|_| io::Error::from(ErrorKind::PermissionDenied))?;

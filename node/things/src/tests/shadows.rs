@@ -161,8 +161,8 @@ fn a_thing_can_use_new_shadow_names_for_ever_and_no_cache_brings_an_old_one_back
     mesh.connect(3, "car");
     mesh.ask(3, &format!("{old}/delete"), "");
     assert_eq!(mesh.use_names(3, 0..300), 300);
-    for node in 0..4 {
-        let documents = mesh.nodes[node].things.overview().documents;
+    for (node, member) in mesh.nodes[..4].iter().enumerate() {
+        let documents = member.things.overview().documents;
         assert!((101..120).contains(&documents), "{node}: {documents}");
     }
     for node in [4, 0, 1, 2] {

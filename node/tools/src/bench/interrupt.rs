@@ -36,7 +36,7 @@ pub(super) fn clean_up_after(folder: PathBuf) -> io::Result<()> {
         let running = RUNNING.lock();
         for pid in running.iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
             // One that has ended already is as good.
-            let _ = kill_process(pid, Signal::Kill);
+            let _ = kill_process(pid, Signal::KILL);
             let _ = waitpid(Some(pid), WaitOptions::empty());
         }
         let left = std::fs::remove_dir_all(&folder);

@@ -270,10 +270,14 @@ fn suite(args: &SuiteArgs) -> Result<(), Failure> {
 /// A certificate for loopback that lives as long as the run.
 fn server_files(dir: &Path) -> Result<ServerFiles, Failure> {
     let names = vec!["localhost".to_owned(), Ipv4Addr::LOCALHOST.to_string()];
-    let made = rcgen::generate_simple_self_signed(names).map_err(Failure::setup)?;
+    let key =
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(Failure::setup)?;
+    let cert = rcgen::CertificateParams::new(names)
+        .and_then(|params| params.self_signed(&key))
+        .map_err(Failure::setup)?;
     let files = ServerFiles { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
-    std::fs::write(&files.cert, made.cert.pem()).map_err(Failure::setup)?;
-    std::fs::write(&files.key, made.signing_key.serialize_pem()).map_err(Failure::setup)?;
+    std::fs::write(&files.cert, cert.pem()).map_err(Failure::setup)?;
+    std::fs::write(&files.key, key.serialize_pem()).map_err(Failure::setup)?;
     Ok(files)
 }
 

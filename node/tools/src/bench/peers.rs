@@ -407,8 +407,8 @@ impl Broker {
     pub(super) fn stop(&mut self, asked: bool) -> Result<(), String> {
         let pid = rustix::process::Pid::from_child(&self.child);
         let signal = match asked {
-            true => rustix::process::Signal::Term,
-            false => rustix::process::Signal::Kill,
+            true => rustix::process::Signal::TERM,
+            false => rustix::process::Signal::KILL,
         };
         let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", self.peer.name());
         rustix::process::kill_process(pid, signal).map_err(|error| failed(&error))?;

@@ -27,7 +27,7 @@ impl Counter {
 
     /// All system calls since the start, and those that sync a file.
     pub(super) fn stop(mut self) -> Option<[u64; 2]> {
-        let _ = kill_process(Pid::from_child(&self.0), Signal::Int);
+        let _ = kill_process(Pid::from_child(&self.0), Signal::INT);
         let text = self.0.stderr.take().map(std::io::read_to_string);
         let _ = self.0.wait();
         interrupt::has_ended(&self.0);

@@ -191,10 +191,10 @@ mod tests {
         made.set_ids(7, LATER);
         made.connected(5);
         made.hold(Hold::Own);
-        assert_eq!(format!("{:?}", &mut *owed), format!("{made:?}"));
+        assert_eq!(format!("{:?}", owed.deref_mut()), format!("{made:?}"));
         owed.set_ids(2, 9);
         made.set_ids(2, 9);
-        assert_eq!(format!("{:?}", &*owed), format!("{made:?}"));
+        assert_eq!(format!("{:?}", *owed), format!("{made:?}"));
         owed.disconnected();
         assert!(owed.outbound.is_none(), "nothing is owed");
     }

@@ -64,7 +64,7 @@ fn work(lake: &str) -> Result<Vec<u8>, (StatusCode, String)> {
     // Ingestion comes first, for the CPU and for memory. A sandbox may forbid any of these.
     let _ = rustix::process::nice(10);
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
-    let _ = rustix::process::set_parent_process_death_signal(Some(Signal::Kill));
+    let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
     let question: Question = serde_json::from_reader(io::stdin().lock()).map_err(unavailable)?;
     let queries = Queries {
         lake: lake.parse().map_err(unavailable)?,

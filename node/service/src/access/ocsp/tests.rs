@@ -24,7 +24,8 @@ struct Holder {
 
 impl Holder {
     fn new(name: &str, parent: Option<&Self>, is_responder: bool) -> Self {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let mut params = CertificateParams::default();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         params
             .extended_key_usages

@@ -58,7 +58,7 @@ pub(in crate::fleet) fn launch(dir: &Dir, keys: &[String], own: &Path) {
     if running().is_some() {
         if has_parent() {
             // Without it, a launcher that is killed leaves its child behind, as any parent does.
-            let _ = set_parent_process_death_signal(Some(Signal::Kill));
+            let _ = set_parent_process_death_signal(Some(Signal::KILL));
         }
         return;
     }
@@ -229,9 +229,9 @@ async fn watch(
             biased;
             () = async { tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} } } => {
                 is_stopping = true;
-                send(Signal::Term);
+                send(Signal::TERM);
             }
-            _ = hangup.recv() => send(Signal::Hup),
+            _ = hangup.recv() => send(Signal::HUP),
             status = child.wait() => return Ok(match status? {
                 status if is_stopping => Outcome::Stopped(status),
                 _ if has_failed => Outcome::TimedOut,
@@ -240,9 +240,9 @@ async fn watch(
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                 deadline = None;
                 if has_failed {
-                    send(Signal::Kill);
+                    send(Signal::KILL);
                 } else if !is_kept() {
-                    send(Signal::Term);
+                    send(Signal::TERM);
                     (has_failed, deadline) = (true, Some(Instant::now() + STOP_TIMEOUT));
                 }
             }

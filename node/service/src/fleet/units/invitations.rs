@@ -69,7 +69,7 @@ impl Invite {
             expires: wall() + self.ttl,
             issuer: issuer.clone(),
             pin: Some(pin),
-            grant: Some(self.grant.clone()).filter(|_| scope != Scope::First),
+            grant: (scope != Scope::First).then(|| self.grant.clone()),
             scope,
         };
         (token, invitation)

@@ -6,7 +6,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::OnceLock;
 use std::time::Instant;
 
-use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags, EventVec};
+use rustix::buffer::spare_capacity;
+use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
@@ -21,6 +22,8 @@ pub(crate) const SEC: u64 = 1_000_000_000;
 const TIMER: u64 = u64::MAX;
 /// Events taken at once.
 const EVENTS_MAX: usize = 512;
+/// The longest timeout that `epoll_pwait` takes.
+const TIMEOUT_MS_MAX: u64 = i32::MAX as u64;
 
 /// Nanoseconds of this process: since it was first asked.
 pub(crate) fn now() -> u64 {
@@ -46,7 +49,7 @@ pub(crate) struct Poller {
     timer: OwnedFd,
     /// When the timer fires; 0 for never.
     armed: u64,
-    events: EventVec,
+    events: Vec<Event>,
 }
 
 impl Poller {
@@ -56,7 +59,7 @@ impl Poller {
         let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
         epoll::add(&epoll, &timer, EventData::new_u64(TIMER), EventFlags::IN)?;
-        Ok(Self { epoll, timer, armed: 0, events: EventVec::with_capacity(EVENTS_MAX) })
+        Ok(Self { epoll, timer, armed: 0, events: Vec::with_capacity(EVENTS_MAX) })
     }
 
     /// Watches a source. Closing it ends that.
@@ -74,16 +77,15 @@ impl Poller {
     pub(crate) fn wait(&mut self, until: u64, ready: &mut Vec<Ready>) -> io::Result<()> {
         ready.clear();
         let left = until.saturating_sub(now());
-        let timeout = if left == 0 {
-            0
-        } else if left > 100 * MS {
-            i32::try_from(left / MS).unwrap_or(i32::MAX)
+        let timeout = if left == 0 || left > 100 * MS {
+            Some(timespec((left / MS).min(TIMEOUT_MS_MAX) * MS))
         } else {
             self.arm(until, left)?;
-            -1
+            None
         };
-        match epoll::wait(&self.epoll, &mut self.events, timeout) {
-            Ok(()) | Err(rustix::io::Errno::INTR) => {}
+        self.events.clear();
+        match epoll::wait(&self.epoll, spare_capacity(&mut self.events), timeout.as_ref()) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
         for event in &self.events {
@@ -106,14 +108,16 @@ impl Poller {
         if self.armed == until {
             return Ok(());
         }
-        let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let value = Timespec {
-            tv_sec: i64::try_from(left / SEC).unwrap_or(i64::MAX),
-            tv_nsec: i64::try_from(left % SEC).unwrap_or(0),
-        };
-        let spec = Itimerspec { it_interval: zero, it_value: value };
+        let spec = Itimerspec { it_interval: timespec(0), it_value: timespec(left) };
         timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &spec)?;
         self.armed = until;
         Ok(())
+    }
+}
+
+fn timespec(nanos: u64) -> Timespec {
+    Timespec {
+        tv_sec: i64::try_from(nanos / SEC).unwrap_or(i64::MAX),
+        tv_nsec: i64::try_from(nanos % SEC).unwrap_or(0),
     }
 }
