@@ -102,6 +102,13 @@ if [ "$machine" = aarch64 ]; then
     exit 0
 fi
 
+# Link the compiler's runtime libraries statically: they may be newer than those of the machines that run the programs.
+# The linker searches this directory first, and reads these files as scripts.
+if [ -e "$(c++ -print-file-name=libstdc++.a)" ] && [ ! -e "$kept/libstdc++.so" ]; then
+    echo 'INPUT(-lgcc_eh -lgcc)' > "$kept/libgcc_s.so"
+    echo 'INPUT(-l:libstdc++.a)' > "$kept/libstdc++.so"
+fi
+
 config="# Written by \`make deps\`: RocksDB is compiled already. Without this file its crate compiles it.
 [env]
 ROCKSDB_LIB_DIR = \"$kept\"

@@ -15,7 +15,9 @@ same "$(wc -l <SHA256SUMS)" 3
 
 step "the package and the SBOM"
 same "$(dpkg-deb --info verge_*.deb conffiles)" /etc/verge/verge.toml
-[[ "$(dpkg-deb --field verge_*.deb Depends)" = *adduser*libc6*libstdc++6* ]] || fail "Depends"
+depends="adduser, libc6"
+[ "$(uname -m)" = x86_64 ] || depends+=", libgcc-s1, libstdc++6"
+same "$(dpkg-deb --field verge_*.deb Depends | sed 's/ ([^)]*)//g')" "$depends"
 dpkg-deb --contents verge_*.deb >"$work/contents"
 for file in bin/verge verge.service man1/verge.1.gz man1/verge-run.1.gz completions/verge _verge verge.fish \
     copyright THIRD-PARTY-LICENSES.gz sbom.cdx.json usr/lib/sysctl.d/30-verge.conf; do
