@@ -127,6 +127,8 @@ fn thinning_is_by_publisher_and_topic_without_tiles_and_spares_safety() {
     let topics = "topics=[{filter='cam/#', tile='geohash:2-6'}, {filter='brake', class='safety'}]";
     let [a, b] = pair(&site, [topics]);
     let mut car = subscriber(&a, "car", "end");
+    // Thinned subscriptions are granted QoS 0, and a message of QoS 1 may overtake theirs.
+    car.subscribe("end", QoS::AtMostOnce);
     assert_eq!(car.subscribe("$every/3600000/cam/#", QoS::AtLeastOnce), ReasonCode::Success);
     car.subscribe("$every/3600000/brake", QoS::AtLeastOnce);
     car.subscribe("$every/50/quick", QoS::AtLeastOnce);
