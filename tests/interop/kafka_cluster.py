@@ -217,7 +217,9 @@ class Cluster:
         return answer.topic_partitions[0].offset
 
     def committed_values(self, topic):
-        """The values in the first partition, up to its first open transaction."""
+        """The values in the first partition, up to its present end or first open transaction."""
+        # A consumer may never see the end of a partition that keeps growing.
+        (end,) = self.end_offsets(topic)
         settings = {"isolation.level": "read_committed", "enable.partition.eof": True}
         group = {"group.id": "test", "enable.auto.commit": False}
         consumer = kafka.Consumer({**self.client, **settings, **group})
@@ -227,6 +229,8 @@ class Cluster:
             while (record := consumer.poll(DEADLINE_SECONDS)) is not None:
                 if error := record.error():
                     assert error.code() == kafka.KafkaError._PARTITION_EOF, error
+                    return values
+                if record.offset() >= end:
                     return values
                 values.append(record.value())
             raise AssertionError(f"timed out reading {topic}")
