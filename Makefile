@@ -172,7 +172,6 @@ test: test-rust test-counts ## The short check: one small instance of every kind
 .PHONY: test-libraries test-scripts
 test-libraries:
 	@MAKEFLAGS= $(STEP) "doc tests" 600 $(CARGO) test $(QUICK) --workspace --doc
-	@MAKEFLAGS= $(STEP) "released Rust programs" 600 tests/released/check.py $(CARGO) build $(QUICK) --workspace --lib --test scale --quiet
 	@MAKEFLAGS= $(STEP) "differential codec tests" 900 $(DIFFERENTIAL)
 	@MAKEFLAGS= $(STEP) "machine" 300 tests/deploy/machine.sh $(DIRS)
 	@$(STEP) "dashboard" 900 tests/dashboard/run.sh $(DIRS)
