@@ -3,6 +3,7 @@
 import { after, before, describe } from 'node:test';
 
 import { accessSuite } from './suites/access.js';
+import { certificatesSuite } from './suites/certificates.js';
 import { clientsSuite } from './suites/clients.js';
 import { dataSuite } from './suites/data.js';
 import { filesSuite } from './suites/files.js';
@@ -34,4 +35,5 @@ describe('dashboard', () => {
   describe('fleet', fleetSuite);
   describe('files', filesSuite);
   describe('units', { concurrency: 3 }, unitsSuite);
+  describe('vehicles with certificates', certificatesSuite);
 });

@@ -26,9 +26,12 @@ export function remember(query) {
   history.replaceState(null, '', href(currentRoute().page, query));
 }
 
-/** @param {string} id */
-export function clientLink(id) {
-  return h('a', { class: 'name', href: href('client', { id }) }, id);
+/**
+ * @param {string} id
+ * @param {string} [realm]
+ */
+export function clientLink(id, realm) {
+  return h('a', { class: 'name', href: href('client', { id, realm }) }, id);
 }
 
 /** @param {string} id */

@@ -3,7 +3,7 @@
 import { ApiError, basic, signIn } from './api.js';
 import { fill, h } from './dom.js';
 import { field, form, input, segmented, submitButton } from './ui/forms.js';
-import { notice } from './ui/widgets.js';
+import { code, notice } from './ui/widgets.js';
 
 /** @import { Caller } from './types.js' */
 
@@ -52,6 +52,12 @@ export function showLogin(enter, reason) {
         reason && notice('warn', reason),
         segmented('Sign in with', ['Operator', 'API key'], choose),
         form(submit, fields, submitButton('Sign in')),
+        h(
+          'small',
+          { class: 'muted' },
+          ['If no key or operator is configured, the API key is in ', code('admin.secret')],
+          ' in the node’s data directory.',
+        ),
       ),
     ),
   );

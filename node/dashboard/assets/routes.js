@@ -97,7 +97,7 @@ export const ROUTES = {
     { path: 'job', title: 'Job', parent: 'jobs', show: jobPage },
     { path: 'sinks', title: 'Sinks', icon: 'export', show: sinksPage },
     { path: 'dead-letters', title: 'Dead letters', parent: 'sinks', show: deadLettersPage },
-    { path: 'sql', title: 'SQL', icon: 'database', show: sqlPage },
+    { path: 'sql', title: 'SQL', icon: 'database', role: 'operator', show: sqlPage },
     { path: 'console', title: 'Test client', icon: 'terminal', show: consolePage },
   ],
 };

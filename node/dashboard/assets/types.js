@@ -109,6 +109,7 @@
 /**
  * @typedef {object} Client
  * @property {string} client `ID` or `principal/ID`.
+ * @property {string} [realm]
  * @property {string} node
  * @property {string} peer
  * @property {string} listener
@@ -204,7 +205,7 @@
 /** @typedef {{ subject: string, rules: AclRule[] }} Acl */
 
 /**
- * @typedef {{ as: string, who: string, by: string, reason: string, at: string, until: string | null }} Ban
+ * @typedef {{ as: string, who: string, realm?: string, by: string, reason: string, at: string, until: string | null }} Ban
  */
 
 /** @typedef {Record<string, unknown> & { type: string }} Action */

@@ -76,6 +76,8 @@ export function accessSuite() {
     await button(page, 'Sign in').click();
     await shows(page.locator('.caller'), 'viewer-key viewer');
     assert.deepEqual(await controlsOf(page), []);
+    await go(page, 'sql');
+    await shows(page.locator('main'), 'This page needs the role operator');
     await go(page, 'rule');
     await button(page, 'Test').click();
     await shows(card(page, 'Try it'), 'The rule gives 1 row');
@@ -119,6 +121,25 @@ export function accessSuite() {
     await shows(card(page, 'Users'), 'There are no built-in users');
   });
 
+  it('adds permissions to those that a subject has', async (t) => {
+    const denial = { permission: 'deny', action: 'all', topics: ['keys/#'] };
+    await api(mesh.regional, 'PUT', 'acl/users/carol', [denial]);
+    t.after(() => api(mesh.regional, 'DELETE', 'acl/users/carol'));
+    const page = await visit(t, 'permissions');
+    const dialog = page.locator('dialog');
+    await button(page, 'Add permissions').click();
+    await field(dialog, 'Name').fill('carol ');
+    await field(dialog, 'Topics, one a line').fill('#');
+    await button(dialog, 'Add').click();
+    await shows(dialog, 'white space at an end');
+    await field(dialog, 'Name').fill('carol');
+    await confirm(page, 'Add');
+    await shows(page.locator('.toasts'), 'earlier deny rules come first');
+    const { items } = await api(mesh.regional, 'GET', 'acl');
+    const added = { permission: 'allow', action: 'all', topics: ['#'] };
+    assert.deepEqual(items[0].rules, [denial, added]);
+  });
+
   it('edits permissions without losing their conditions, and tests a decision', async (t) => {
     const kept = { permission: 'allow', action: 'publish', topics: ['car/7/state'], qos: [0, 1] };
     await api(mesh.regional, 'PUT', 'acl/users/bob', [kept]);
@@ -130,7 +151,7 @@ export function accessSuite() {
     await field(added, 'Topics, one a line').fill('keys/#\nsecrets/#');
     await button(added, 'Move rule up').click();
     await screenshot(page, 'permissions-dialog');
-    await confirm(page, 'Save');
+    await confirm(page, 'Replace');
     const { items } = await api(mesh.regional, 'GET', 'acl');
     assert.deepEqual(items[0].rules, [
       { permission: 'deny', action: 'all', topics: ['keys/#', 'secrets/#'] },

@@ -56,6 +56,7 @@ export function clientsSuite() {
 
     await button(page, 'Ban').click();
     assert.equal(await field(page, 'Value').inputValue(), id);
+    assert.equal(await field(page, 'Ban by').inputValue(), 'clientid');
     await page.keyboard.press('Escape');
     await button(page, 'Kick').click();
     await confirm(page, 'Kick');
@@ -127,12 +128,12 @@ export function clientsSuite() {
     const car = await connect(t, mesh.east, 'car-stolen', { user: USER });
     const page = await visit(t, 'client?id=fleet/car-stolen');
     await button(page, 'Ban').click();
-    await field(page, 'Ban by').selectOption('User name');
     assert.equal(await field(page, 'Value').inputValue(), 'fleet');
     await field(page, 'Ban by').selectOption('Client id');
     await field(page, 'Reason').fill(HOSTILE);
     await screenshot(page, 'ban-dialog');
     await confirm(page, 'Ban');
+    await shows(page.locator('.toasts'), 'returns under another ClientId');
     await eventually(() => assert.equal(car.connected, false));
 
     await go(page, 'bans');
@@ -142,6 +143,30 @@ export function clientsSuite() {
     await confirm(page, 'Lift');
     await shows(card(page, 'Bans'), 'Nobody is banned');
     assert.equal((await api(mesh.regional, 'GET', 'bans')).total, 0);
+  });
+
+  it('bans no session name, and shortens a ban only with consent', async (t) => {
+    await api(mesh.regional, 'POST', 'bans', { as: 'username', who: 'car-9' });
+    t.after(() => api(mesh.regional, 'DELETE', 'bans/username/car-9'));
+    const until = async () => (await api(mesh.regional, 'GET', 'bans')).items.map((it) => it.until);
+    const page = await visit(t, 'bans');
+    const dialog = page.locator('dialog');
+    const consent = field(dialog, 'Shorten the ban that is in force');
+    await button(page, 'Add ban').click();
+    await field(dialog, 'Value').fill('car-9');
+    await button(dialog, 'Ban').click();
+    await shows(dialog, 'is banned for ever');
+    await consent.check();
+    await field(dialog, 'Value').fill('car-9/car-9');
+    await button(dialog, 'Ban').click();
+    await shows(dialog, 'names a session');
+    assert.deepEqual(await until(), [null]);
+
+    await field(dialog, 'Value').fill('car-9');
+    await button(dialog, 'Ban').click();
+    await consent.check();
+    await confirm(page, 'Ban');
+    assert.match((await until()).join(), /^\d{4}-[^,]+$/);
   });
 
   it('shows the error of a node, and of a name that no URL can hold', async (t) => {

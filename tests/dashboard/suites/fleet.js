@@ -97,6 +97,49 @@ export function fleetSuite() {
     assert.deepEqual([items[0].revision, items[0].edits], [json.revision + 1, []]);
   });
 
+  it('never writes a hidden value back, and shows the warnings of a change', async (t) => {
+    // The value and the warning are imitated, since the API refuses most secrets.
+    const values = [{ target: 'all', key: 'files/token', value: '(hidden)' }];
+    const json = { ...(await api(mesh.regional, 'GET', 'config')), values };
+    const outcome = { nodes: {}, unanswered: [], warnings: [HOSTILE] };
+    const sent = [];
+    const prepare = (fresh) =>
+      fresh.route('**/api/v1/config', (route) => {
+        const body = route.request().postDataJSON();
+        if (body) sent.push(body.set['files/token']);
+        return route.fulfill({ json: body ? outcome : json });
+      });
+    const page = await open(t, mesh.regional, 'config', { role: 'administrator', prepare });
+    await button(rowWith(card(page, 'Values'), '(hidden)'), 'Edit').click();
+    await button(page, 'Dry run').click();
+    await shows(card(page, 'Set a value'), 'would overwrite a secret');
+    await dryRun(page, 'files/token', 'other');
+    await shows(page.locator('dialog'), HOSTILE);
+    await confirm(page, 'Apply');
+    await shows(page.locator('.toasts'), HOSTILE);
+    await assertNoMarkup(page);
+    assert.deepEqual(sent, ['other', 'other']);
+  });
+
+  it('sends the # of a grant only when the operator confirms it', async (t) => {
+    await api(mesh.regional, 'PUT', 'grants/rsu-wide', { publish: ['#'] });
+    t.after(() => api(mesh.regional, 'DELETE', 'grants/rsu-wide'));
+    const page = await visit(t, 'enrolment');
+    const row = rowWith(card(page, 'Grants'), 'rsu-wide');
+    async function publishSentAfter(edit) {
+      await button(row, 'Edit').click();
+      await edit();
+      const request = page.waitForRequest((it) => it.method() === 'PUT');
+      await confirm(page, 'Save');
+      return (await request).postDataJSON().publish;
+    }
+    const consent = field(page, 'Confirm that this unit may publish on all topics');
+    assert.equal(await publishSentAfter(() => field(page, 'Hosts').fill('a.example')), undefined);
+    assert.deepEqual(await publishSentAfter(() => consent.check()), ['#']);
+    assert.deepEqual(await publishSentAfter(() => field(page, 'May publish on').fill('')), []);
+    await shows(row, 'a.example what its clients may');
+  });
+
   it('enrols a unit with the command shown, edits its grant, and reports its loss', async (t) => {
     const page = await visit(t, 'enrolment');
     const [tokens, grants] = [card(page, 'Join tokens'), card(page, 'Grants')];
@@ -115,6 +158,7 @@ export function fleetSuite() {
     await button(page, 'Close').click();
     await eventually(async () => assert.ok(!(await page.content()).includes(token)));
     await shows(tokens, 'rsu-17 unused');
+    await shows(rowWith(grants, 'rsu-17'), 'any what its clients may Edit');
 
     const unit = await startNode('rsu-17', { seed, token });
     await pollNow(page);
@@ -123,7 +167,7 @@ export function fleetSuite() {
     await button(rowWith(grants, 'rsu-17'), 'Edit').click();
     await field(page, 'May publish on').fill(`road/#\n${HOSTILE}`);
     await confirm(page, 'Save');
-    await shows(grants, `rsu-17 Roadside munich 48.1,11.5,500 any road/# ${HOSTILE}`);
+    await shows(grants, 'rsu-17 Roadside munich 48.1,11.5,500 any', `may road/# ${HOSTILE}`);
     await assertNoMarkup(page);
 
     await button(page, 'Make join token').click();

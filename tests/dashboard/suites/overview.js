@@ -21,7 +21,7 @@ import { api, connect, mesh, startNode } from '../support/mesh.js';
 
 export function overviewSuite() {
   it('guides the operator of one node without clients, drains it, and notices its end', async (t) => {
-    const node = await startNode('alone');
+    const node = await startNode('alone', { broker: '[[listeners]]\nurl = "tcp://127.0.0.1:0"' });
     const page = await open(t, node, '');
     await shows(
       card(page, 'No clients yet'),

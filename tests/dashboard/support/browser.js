@@ -45,7 +45,8 @@ export async function stopBrowser() {
 
 /**
  * Opens the dashboard in a browser profile of its own, until the end of test `t`.
- * `role` signs in with that key, `prepare` runs before the page loads, and other options are Playwright's.
+ * `role` signs in with that key, and `key` with another than the node's automatic one.
+ * `prepare` runs before the page loads, and other options are Playwright's.
  */
 export async function open(t, node, hash, options = {}) {
   const { page, faults } = await newPage(node, options);
@@ -85,7 +86,7 @@ export async function go(page, hash) {
   );
 }
 
-async function newPage(node, { role, prepare, ...options }) {
+async function newPage(node, { role, key = KEYS[role] ?? node.key, prepare, ...options }) {
   const context = await browser.newContext({
     viewport: DESKTOP,
     reducedMotion: 'reduce',
@@ -104,10 +105,10 @@ async function newPage(node, { role, prepare, ...options }) {
     if (origin !== new URL(node.url).origin && origin !== tiles)
       faults.push(`requested ${request.url()}`);
   });
-  if (role) {
+  if (key) {
     await page.addInitScript(
-      (key) => sessionStorage.setItem('verge.authorization', `Bearer ${key}`),
-      KEYS[role],
+      (secret) => sessionStorage.setItem('verge.authorization', `Bearer ${secret}`),
+      key,
     );
   }
   if (process.env.VERGE_DASHBOARD_FROM_DISK) await serveFromDisk(page, node.url, tiles);

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -123,8 +123,12 @@ export async function stopMesh() {
   if (dir) rmSync(dir, { recursive: true, force: true });
 }
 
-/** Starts a node on free ports. `admin` continues the `[admin]` table of its configuration. */
-export async function startNode(id, { role = 'rsu', position, seed, token, admin = '' } = {}) {
+/**
+ * Starts a node on free ports. `admin` continues the `[admin]` table of its configuration, and
+ * `broker` replaces its listeners and access rules.
+ */
+export async function startNode(id, setup = {}) {
+  const { role = 'rsu', position, seed, token, admin = '', broker = BROKER } = setup;
   const isCloud = role === 'cloud';
   writeFileSync(
     join(dir, `${id}.toml`),
@@ -135,7 +139,7 @@ export async function startNode(id, { role = 'rsu', position, seed, token, admin
       `[mesh]\ndev = ${!token}`,
       COMMON,
       `issuers = ["${seed ? 'regional-1' : id}"]`,
-      isCloud ? '[lake]\ndir = "lake"' : BROKER,
+      isCloud ? '[lake]\ndir = "lake"' : broker,
       '[admin]\nlisten = "127.0.0.1:0"',
       admin,
     ].join('\n'),
@@ -163,13 +167,27 @@ export async function startNode(id, { role = 'rsu', position, seed, token, admin
     setTimeout(fail, PATIENCE_MS, 'did not become ready').unref();
   });
   const address = (name) => new RegExp(`${name}(?:=|://)([\\d.:]+)`).exec(ready)?.[1];
+  const keyFile = join(dir, id, 'admin.secret');
   return {
     id,
+    key: existsSync(keyFile) ? readFileSync(keyFile, 'utf8').trim() : undefined,
     url: `http://${address('admin')}/`,
     mqtt: `mqtt://${address('tcp')}`,
+    mqtts: `mqtts://${address('tls')}`,
     meshAddress: address('mesh'),
     kill: () => kill(child),
   };
+}
+
+/** Issues a certificate into `certs/`, and returns the TLS options of a client that has it. */
+export function certificate(name, kind = 'client') {
+  const pki = (...args) =>
+    execFileSync(process.env.VERGE, ['pki', ...args, '--ca', 'client-ca'], { cwd: dir });
+  if (!existsSync(join(dir, 'client-ca'))) pki('init');
+  pki('issue', kind, name, '--out', 'certs');
+  const files = ['client-ca/ca.pem', `certs/${name}.pem`, `certs/${name}.key`];
+  const [ca, cert, key] = files.map((it) => readFileSync(join(dir, it)));
+  return { ca, cert, key, servername: 'localhost' };
 }
 
 async function kill(child) {
@@ -181,7 +199,10 @@ async function kill(child) {
 export async function api(node, method, path, body) {
   const response = await fetch(new URL(path, `${node.url}api/v1/`), {
     method,
-    headers: { Authorization: `Bearer ${KEYS.administrator}`, 'Content-Type': 'application/json' },
+    headers: {
+      Authorization: `Bearer ${node.key ?? KEYS.administrator}`,
+      'Content-Type': 'application/json',
+    },
     body: JSON.stringify(body),
   });
   const text = await response.text();
@@ -190,8 +211,9 @@ export async function api(node, method, path, body) {
 }
 
 /** Connects an MQTT 5.0 client, until the end of test `t`. */
-export async function connect(t, node, clientId, { position, user, isPersistent = false } = {}) {
-  const client = await require('mqtt').connectAsync(node.mqtt, {
+export async function connect(t, node, clientId, { position, user, tls, isPersistent } = {}) {
+  const client = await require('mqtt').connectAsync(tls ? node.mqtts : node.mqtt, {
+    ...tls,
     clientId,
     username: user?.name,
     password: user?.password,

@@ -16,11 +16,12 @@ export function bansPage(page) {
   const list = remoteList(page, {
     label: 'Bans',
     path: 'bans',
-    key: (/** @type {Ban} */ it) => `${it.as} ${it.who}`,
+    key: (/** @type {Ban} */ it) => JSON.stringify([it.as, it.who, it.realm]),
     empty: 'Nobody is banned.',
     columns: [
       { title: 'Banned', cell: (it) => code(it.who) },
       { title: 'As', cell: (it) => BAN_KINDS[it.as] ?? it.as },
+      { title: 'Realm', cell: (it) => (it.realm ? code(it.realm) : 'all') },
       { title: 'Reason', cell: (it) => h('bdi', { class: 'name' }, it.reason || NONE) },
       { title: 'By', cell: (it) => it.by },
       { title: 'Since', kind: 'tight', cell: (it) => dateTime(it.at) },
@@ -33,9 +34,16 @@ export function bansPage(page) {
   function askLift(ban) {
     changeDialog({
       title: 'Lift this ban?',
-      body: h('p', {}, 'Clients that match ', code(ban.who), ' may connect again.'),
+      body: h(
+        'p',
+        {},
+        ['Clients that match ', code(ban.who)],
+        ban.realm && [' in the realm ', code(ban.realm)],
+        ' may connect again, unless another ban applies.',
+      ),
       verb: 'Lift',
-      change: () => call('DELETE', `bans/${ban.as}/${segment(ban.who)}`),
+      change: () =>
+        call('DELETE', `bans/${ban.as}/${segment(ban.who)}`, { query: { realm: ban.realm } }),
       done: 'The ban was lifted.',
       after: list.reload,
     });

@@ -1,9 +1,9 @@
 // One client, wherever in the mesh it is.
 
-import { get, ifMissing, may, scopeOf, segment } from '../api.js';
+import { ApiError, get, ifMissing, may, scopeOf, segment } from '../api.js';
 import { h, patch } from '../dom.js';
 import { NONE, count, dateTime, duration, position, protocol, sessionState } from '../format.js';
-import { nodeLink } from '../links.js';
+import { href, nodeLink } from '../links.js';
 import { keyOfMove } from '../mesh.js';
 import { detailPage } from '../ui/detail.js';
 import { localTable } from '../ui/table.js';
@@ -49,20 +49,35 @@ export function clientPage(page) {
   );
 
   /** @param {Found} found */
-  async function ban({ name, node, client }) {
-    const peerhost = client?.peer.replace(/:\d+$/, '').replace(/[[\]]/g, '');
-    askBan({ ...(await splitName(name, node, signal)), peerhost }, reload);
+  function namesOf({ name, node, client, here }) {
+    return splitName(name, client || here ? node : undefined, signal);
+  }
+
+  /** @param {Found} found */
+  async function ban(found) {
+    const peerhost = found.client?.peer.replace(/:\d+$/, '').replace(/[[\]]/g, '');
+    const { isGuess, ...names } = await namesOf(found);
+    askBan({ ...names, realm: found.realm, peerhost }, reload, isGuess);
+  }
+
+  /** @param {Found} found */
+  async function testDecision(found) {
+    const { username, clientid } = await namesOf(found);
+    const { node, client } = found;
+    location.hash = href('permissions', { username, clientid, node, listener: client?.listener });
   }
 
   /** @type {() => void} */
   const reload = detailPage(page, {
-    read: () => find(id, signal),
+    read: () => find(id, params.get('realm') ?? undefined, signal),
     pollMs: POLL_MS,
     asksAll: true,
     name: id,
+    lead: (it) => it.realm && ['In the realm ', code(it.realm)],
     state: (it) =>
       it.client ? badge('good', 'connected') : badge('muted', it.session ? 'offline' : 'not found'),
     actions: may('operator') && [
+      ...(may('administrator') ? [{ label: 'Test a decision', run: testDecision }] : []),
       {
         label: 'Kick',
         isDestructive: true,
@@ -100,16 +115,17 @@ export function clientPage(page) {
 
 /**
  * @param {string} id
+ * @param {string | undefined} wantedRealm
  * @param {AbortSignal} signal
  */
-async function find(id, signal) {
+async function find(id, wantedRealm, signal) {
   const path = `sessions/${segment(id)}`;
   const everywhere = { ...scopeOf(null), client: id, limit: 100 };
   /** @type {[List<Client>, List<Handover>, FoundSession | null]} */
   const [clients, handovers, registered] = await Promise.all([
-    get('clients', everywhere, signal),
+    get('clients', { ...everywhere, realm: wantedRealm }, signal),
     get('handovers', everywhere, signal),
-    get(path, {}, signal).catch(ifMissing),
+    get(path, { realm: wantedRealm }, signal).catch(ifMissing),
   ]);
   // A bare id also matches the clients of all users who have that id.
   const name =
@@ -117,7 +133,9 @@ async function find(id, signal) {
       ? id
       : (clients.items.at(0)?.client ?? registered?.client ?? id);
   const isSame = (/** @type {{ client: string }} */ it) => it.client === name;
-  const client = clients.items.find(isSame);
+  const namesakes = clients.items.filter(isSame);
+  const client = namesakes.find((it) => it.realm === wantedRealm) ?? namesakes.at(0);
+  const realm = client?.realm ?? wantedRealm;
   const node = client?.node ?? registered?.owner?.node;
   const unanswered = clients.unanswered ?? [];
 
@@ -130,16 +148,24 @@ async function find(id, signal) {
     qos: null,
   }));
   if (client || (registered && (registered.owner?.state ?? 'alive') === 'alive')) {
-    /** @type {[FoundSession | null, List<Subscription>]} */
-    const [atOwner, list] = await Promise.all([
-      get(`sessions/${segment(name)}`, { node }, signal).catch(ifMissing),
-      get('subscriptions', { node, client: name, limit: 1000 }, signal),
-    ]);
-    [session, subscriptions] = [atOwner ?? registered, list.items.filter(isSame)];
+    try {
+      /** @type {[FoundSession | null, List<Subscription>]} */
+      const [atOwner, list] = await Promise.all([
+        get(`sessions/${segment(name)}`, { node, realm }, signal).catch(ifMissing),
+        get('subscriptions', { node, realm, client: name, limit: 1000 }, signal),
+      ]);
+      [session, subscriptions] = [atOwner ?? registered, list.items.filter(isSame)];
+    } catch (error) {
+      // A node that has just failed still counts as alive, and its clients can still be banned.
+      if (!(error instanceof ApiError && error.status === 502 && node)) throw error;
+      if (!unanswered.some((it) => it.node_id === node))
+        unanswered.push({ node_id: node, reason: error.message });
+    }
   }
   const moves = movesOf(handovers.items.filter(isSame));
   const here = session?.here.find((it) => it.state !== 'sealed');
-  return { name, node, client, session, here, subscriptions, moves, unanswered };
+  const found = { name, node, client, session, here, subscriptions, moves, unanswered };
+  return { ...found, realm: realm ?? here?.realm };
 }
 
 /** @param {Client | undefined} client */

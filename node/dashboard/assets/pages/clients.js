@@ -54,10 +54,16 @@ export function clientsPage(page) {
       { name: 'ip', label: 'IP address' },
     ],
     onLoad: findSession,
-    key: (/** @type {Client} */ it) => `${it.node} ${it.client}`,
+    key: (/** @type {Client} */ it) => JSON.stringify([it.node, it.realm, it.client]),
     empty: 'No client is connected.',
     columns: [
-      { title: 'Client', cell: (it) => clientLink(it.client) },
+      {
+        title: 'Client',
+        cell: ({ client, realm }) => [
+          clientLink(client, realm),
+          realm && h('small', { class: 'muted' }, ` in ${realm}`),
+        ],
+      },
       { title: 'Node', cell: (it) => nodeLink(it.node) },
       { title: 'Address', kind: 'tight', cell: (it) => code(it.peer) },
       { title: 'Protocol', kind: 'tight', cell: (it) => protocol(it.protocol_version) },

@@ -11,6 +11,8 @@ import { code, notice, unansweredNotice } from '../ui/widgets.js';
 /** @import { Unanswered } from '../types.js' */
 
 export const FILE_PREFIX = 'files/';
+/** What the API shows in place of a secret. */
+export const HIDDEN = '(hidden)';
 const NAMES_SHOWN = 8;
 const EFFECTS_SHOWN = 10;
 
@@ -18,8 +20,9 @@ const EFFECTS_SHOWN = 10;
  * @param {object} body
  * @param {AbortSignal} [signal]
  */
-export function changeConfig(body, signal) {
-  return call('POST', 'config', { body, signal });
+export async function changeConfig(body, signal) {
+  const outcome = await call('POST', 'config', { body, signal });
+  return { ...outcome, warning: outcome.warnings?.join('; ') };
 }
 
 /**
@@ -30,8 +33,8 @@ export function changeConfig(body, signal) {
  * @param {AbortSignal} signal
  */
 export async function review(summary, change, after, signal) {
-  /** @type {{ nodes: Record<string, Preview>, unanswered: Unanswered[] }} */
-  const { nodes, unanswered } = await changeConfig({ ...change, dry_run: true }, signal);
+  /** @type {{ nodes: Record<string, Preview>, unanswered: Unanswered[], warning?: string }} */
+  const { nodes, unanswered, warning } = await changeConfig({ ...change, dry_run: true }, signal);
   const previews = Object.entries(nodes).sort(([a], [b]) => byName(a, b));
   const isForNobody = previews.length + unanswered.length === 0;
   const force = checkbox(isForNobody ? 'Set it in advance' : 'Apply it although nodes refuse it');
@@ -46,6 +49,7 @@ export async function review(summary, change, after, signal) {
       ...effects(previews),
       isForNobody && notice('warn', 'It concerns no present node.'),
       unansweredNotice(unanswered),
+      warning && notice('warn', `Note: ${warning}`),
       mayForce && force.element,
     ],
     verb: 'Apply',
@@ -67,7 +71,7 @@ export function editLine(edit) {
 
 /** @param {Edit} edit */
 export function valueOf({ key, value }) {
-  if (!key.startsWith(FILE_PREFIX)) return code(value || '""');
+  if (!key.startsWith(FILE_PREFIX) || value === HIDDEN) return code(value || '""');
   return `a file of ${bytes(new TextEncoder().encode(value ?? '').length)}`;
 }
 

@@ -4,7 +4,7 @@ import { h } from '../dom.js';
 import { NODE_ROLES, bytes } from '../format.js';
 import { editor, field, form, input, row, select, submitButton } from '../ui/forms.js';
 import { card, errorSlot } from '../ui/widgets.js';
-import { FILE_PREFIX, editLine, review } from './config-change.js';
+import { FILE_PREFIX, HIDDEN, editLine, review } from './config-change.js';
 
 /** @import { Edit } from '../fleet-types.js' */
 
@@ -43,6 +43,8 @@ export function configEditor(signal, after) {
   }
 
   function submit() {
+    if (value.value.includes(HIDDEN))
+      throw new Error(`${HIDDEN} would overwrite a secret. Remove it, and name a secret_file.`);
     const who = kind.value === 'role' ? role.value : name.value.trim();
     const target = kind.value === 'all' ? 'all' : `${kind.value}:${who}`;
     const edit = { target, key: key.value.trim(), value: value.value };

@@ -5,14 +5,15 @@ import { h } from '../dom.js';
 import { NODE_ROLES, nodeRole } from '../format.js';
 import { nodeLink } from '../links.js';
 import { changeDialog } from '../ui/dialog.js';
-import { editor, field, input, namesIn, row, select } from '../ui/forms.js';
+import { checkbox, editor, field, input, namesIn, row, select } from '../ui/forms.js';
 import { code, notice } from '../ui/widgets.js';
 
 /** @import { Grant, NodeGrant } from '../fleet-types.js' */
 /** @import { TableSpec } from '../ui/table.js' */
 
 /** @type {Grant} */
-const FIRST_GRANT = { role: 'rsu', region: '', area: null, hosts: [], publish: ['#'] };
+const FIRST_GRANT = { role: 'rsu', region: '', area: null, hosts: [], publish: [] };
+const PUBLISH_HINT = 'Topic filters, one a line. For a unit, they add to what its clients may.';
 
 /**
  * @param {() => unknown} after Called after a change.
@@ -29,7 +30,7 @@ export function grantTable(after) {
       { title: 'Region', cell: (it) => it.grant.region, sort: (it) => it.grant.region },
       { title: 'Area', cell: ({ grant }) => (grant.area ? code(grant.area) : 'anywhere') },
       { title: 'Hosts', cell: (it) => lines(it.grant.hosts, 'any') },
-      { title: 'May publish on', cell: (it) => lines(it.grant.publish, 'nothing') },
+      { title: 'May publish on', cell: (it) => publishable(it.grant) },
       { title: 'Also reads', cell: (it) => lines(it.grant.subscribe ?? [], '') },
       {
         title: 'Draining',
@@ -45,7 +46,9 @@ export function grantEditor() {
   const region = input({ placeholder: 'That of the issuer' });
   const [area, hosts] = [input({ placeholder: 'Anywhere' }), input({ placeholder: 'Any' })];
   const [publish, subscribe] = [editor('', { rows: 3 }), editor('', { rows: 2 })];
+  const confirm = checkbox('Confirm that this unit may publish on all topics');
   let hadSubscribe = false;
+  let shown = FIRST_GRANT;
 
   function show(grant = FIRST_GRANT) {
     role.value = grant.role;
@@ -56,6 +59,33 @@ export function grantEditor() {
     publish.value = grant.publish.join('\n');
     subscribe.value = (grant.subscribe ?? []).join('\n');
     hadSubscribe = Boolean(subscribe.value);
+    shown = grant;
+    confirm.box.checked = false;
+    explain();
+  }
+
+  function explain() {
+    const isUnit = role.value === 'rsu';
+    // A server gets all topics in place of those of a unit's clients.
+    const ofServer = shown.role === 'rsu' && shown.publish.length === 0 ? 'All topics' : 'Nothing';
+    publish.placeholder = isUnit ? 'What its clients may publish' : ofServer;
+    confirm.element.hidden = !(isUnit && keepsAllTopics());
+    confirm.box.required = !confirm.element.hidden && isPublishEdited();
+  }
+
+  function keepsAllTopics() {
+    return shown.publish.includes('#') && filtersIn(publish.value).includes('#');
+  }
+
+  function isPublishEdited() {
+    return filtersIn(publish.value).join('\n') !== shown.publish.join('\n');
+  }
+
+  /** An unchanged list is left out, because the issuer takes a `#` that it is sent as confirmed. */
+  function readPublish() {
+    const isNewUnit = shown === FIRST_GRANT && role.value === 'rsu';
+    const isGiven = isNewUnit || isPublishEdited() || confirm.box.checked;
+    return isGiven ? filtersIn(publish.value) : undefined;
   }
 
   const read = () => ({
@@ -63,16 +93,17 @@ export function grantEditor() {
     region: region.value.trim() || undefined,
     area: area.value.trim(),
     hosts: namesIn(hosts.value),
-    publish: filtersIn(publish.value),
+    publish: readPublish(),
     // An issuer of an earlier release refuses this field.
     subscribe: hadSubscribe || subscribe.value.trim() ? filtersIn(subscribe.value) : undefined,
   });
   const element = h(
     'div',
-    { class: 'stack' },
+    { class: 'stack', oninput: explain },
     row(field('Role', role), field('Region', region)),
     row(field('Area', area, 'LAT,LON,METRES'), field('Hosts', hosts, 'Separated by commas.')),
-    field('May publish on', publish, 'Topic filters, one a line.'),
+    field('May publish on', publish, PUBLISH_HINT),
+    confirm.element,
     field('Also reads', subscribe, 'Topic filters beyond those of its vehicles, one a line.'),
   );
   show();
@@ -101,6 +132,12 @@ function askEdit({ node_id: node, grant }, after) {
     done: 'The grant was signed.',
     after,
   });
+}
+
+/** @param {Grant} grant */
+function publishable({ role, publish }) {
+  if (role !== 'rsu' || publish.includes('#')) return lines(publish, 'nothing');
+  return [h('div', {}, 'what its clients may'), ...publish.map((it) => h('div', {}, code(it)))];
 }
 
 /** @param {string} text */

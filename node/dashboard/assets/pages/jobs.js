@@ -33,7 +33,10 @@ export const EXECUTION_COLUMNS = [
   { title: 'Status', cell: statusBadge },
   {
     title: 'Details',
-    cell: (it) => (Object.keys(it.details).length ? code(JSON.stringify(it.details)) : NONE),
+    cell(it) {
+      if (!may('operator')) return h('span', { class: 'muted' }, 'hidden for viewers');
+      return Object.keys(it.details).length ? code(JSON.stringify(it.details)) : NONE;
+    },
   },
   {
     title: 'Started',

@@ -92,11 +92,12 @@ export function askToken(known, after) {
 
   // A replacement starts from the grant of its predecessor, so that it is not widened by mistake.
   fields.element.addEventListener('input', () => (isEdited = true));
-  name.addEventListener('input', () => {
-    if (!isEdited) fields.show(known().grants.find(isNamed)?.grant);
-    explain();
-  });
-  size.addEventListener('input', explain);
+  for (const control of [name, size]) {
+    control.addEventListener('input', () => {
+      if (!isEdited) fields.show(size.value ? undefined : known().grants.find(isNamed)?.grant);
+      explain();
+    });
+  }
   explain();
   changeDialog({
     title: 'Make a join token',

@@ -56,13 +56,16 @@ export function permissionsPage(page) {
           'small',
           { class: 'muted' },
           'Topics may hold ${username} and ${clientid}. ' +
-            'Saving replaces all rules that the subject has.',
+            (acl
+              ? 'These rules replace all that the subject has.'
+              : 'The subject keeps its rules. Deny rules at the top go before them, others after.'),
         ),
       ],
-      verb: 'Save',
+      verb: acl ? 'Replace' : 'Add',
       change() {
         const subject = kind.value === 'all' ? 'all' : `${kind.value}/${name.value}`;
-        return call('PUT', `acl/${segment(acl?.subject ?? subject)}`, { body: rules.read() });
+        const path = `acl/${segment(acl?.subject ?? subject)}`;
+        return call(acl ? 'PUT' : 'POST', path, { body: rules.read() });
       },
       done: 'The permissions were saved.',
       after: list.reload,
@@ -94,7 +97,7 @@ export function permissionsPage(page) {
     page.root,
     heading('Permissions', lead, mayChange && button('Add permissions', () => edit(), 'primary')),
     list.element,
-    mayChange && decisionCard(),
+    mayChange && decisionCard(page),
   );
 }
 

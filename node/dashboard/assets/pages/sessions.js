@@ -27,7 +27,7 @@ export function sessionsPage(page) {
       {
         title: 'Client',
         cell: ({ client, realm }) => [
-          clientLink(client),
+          clientLink(client, realm),
           realm && h('small', { class: 'muted' }, ` in ${realm}`),
         ],
       },

@@ -23,7 +23,7 @@ export function subscriptionsPage(page) {
     key: (/** @type {Subscription} */ it) => JSON.stringify([it.node, it.client, it.filter]),
     empty: 'No client has subscribed.',
     columns: [
-      { title: 'Client', cell: (it) => clientLink(it.client) },
+      { title: 'Client', cell: (it) => clientLink(it.client, it.realm) },
       { title: 'Filter', cell: (it) => code(it.filter) },
       { title: 'Node', cell: (it) => nodeLink(it.node) },
       { title: 'QoS', kind: 'number', cell: (it) => it.qos },

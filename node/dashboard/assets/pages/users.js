@@ -40,7 +40,7 @@ export function usersPage(page) {
     const roles = input({ value: user?.roles.join(', ') });
     const superuser = checkbox('Superuser: no permission applies', user?.is_superuser);
     const passwordHint = user
-      ? 'Leave it empty to keep the password.'
+      ? 'Leave it empty to keep the password. A new one closes the connections that used the old.'
       : 'Leave it empty for a user who logs in by certificate or token.';
     changeDialog({
       title: user ? 'Edit user' : 'Add user',
@@ -70,7 +70,12 @@ export function usersPage(page) {
   function askDelete({ user_id: name }) {
     changeDialog({
       title: 'Delete this user?',
-      body: h('p', {}, 'Every node closes the connections of ', code(name), '.'),
+      body: h(
+        'p',
+        {},
+        ['This closes the connections that logged in with the password of ', code(name), '. '],
+        'A client of that name with a certificate or token stays connected: ban it to keep it out.',
+      ),
       verb: 'Delete',
       isDestructive: true,
       change: () => call('DELETE', `users/${segment(name)}`),
