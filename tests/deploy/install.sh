@@ -49,7 +49,7 @@ script 'apt-get install -qq --no-install-recommends /packages/old/*.deb >/dev/nu
 same "$(property verge ActiveState) $(property verge UnitFileState)" "active enabled"
 same "$(property verge-cloud ActiveState) $(property verge-cloud UnitFileState)" "inactive disabled"
 same "$(inside stat -c %U "/proc/$(property verge MainPID)")" verge
-same "$(inside stat -c '%U:%G %a' /etc/verge/admin.secret /var/lib/verge | xargs)" "root:verge 640 verge:verge 750"
+same "$(inside stat -c '%U:%G %a' /etc/verge/admin.secret /var/lib/verge | xargs)" "root:verge 640 verge:verge 700"
 ctl clients >/dev/null
 refused inside verge ctl clients
 for name in verge verge-cloud; do

@@ -32,6 +32,16 @@ assert not {"deltalake", "proptest", "bindgen"} & names
 assert all(component["licenses"] for component in bill["components"])
 PYTHON
 
+step "a purge keeps the directory of verge init, with the mesh's CA"
+state="$work/purged/var/lib/verge"
+"$bin/verge" init "$state/mesh" >/dev/null
+"$bin/verge" pki init --ca "$state/client-ca" >/dev/null
+mkdir "$state/store"
+sed -E "s|#PACKAGE#|verge|; s#\"/(etc|var)/#\"$work/purged/\1/#g" "$checkout/deploy/debian/postrm" >"$work/postrm"
+refused grep -E '[ "]/(etc|var)/' "$work/postrm"
+sh "$work/postrm" purge >/dev/null
+same "$(cd "$state" && echo * */ca.key mesh/ca/ca.key)" "client-ca mesh client-ca/ca.key mesh/ca/ca.key"
+
 step "the installed manual has what it links to"
 mkdir "$work/prefix" "$work/node"
 tar -xzf verge-*.tar.gz -C "$work/prefix" --strip-components=1
