@@ -43,12 +43,31 @@ services:
       - ./compose/secrets/regional-1:/etc/verge/secrets:ro
       - regional-1:/var/lib/verge
 
+  # Signs each member's grant and confines the units, then ends. Add a line for each new member.
+  grants:
+    <<: *member
+    restart: "no"
+    healthcheck: {disable: true}
+    entrypoint: [/bin/sh, -ec]
+    command:
+      - |
+        export VERGE_ADMIN=regional-1:18083
+        verge ctl confinement set --mode enforce --back-office-role dispatch --force
+        verge ctl grants set rsu-1 --role rsu
+        verge ctl grants set rsu-2 --role rsu
+        verge ctl grants set cloud-1 --role cloud
+    depends_on:
+      regional-1: {condition: service_healthy}
+    volumes:
+      - ./compose/secrets/regional-1:/etc/verge/secrets:ro
+
   rsu-1:
     <<: *member
     command: >-
       run --config /etc/verge/config/node.toml --node-id rsu-1 --role rsu --position 48.1067,11.5101
       --set mesh.advertise=rsu-1:7883 --join regional-1:7883
-    depends_on: [regional-1]
+    depends_on: &granted
+      grants: {condition: service_completed_successfully}
     ports:
       - ${VERGE_BIND:-127.0.0.1}:8884:8883
     volumes:
@@ -61,7 +80,7 @@ services:
     command: >-
       run --config /etc/verge/config/node.toml --node-id rsu-2 --role rsu --position 48.1202,11.5303
       --set mesh.advertise=rsu-2:7883 --join regional-1:7883
-    depends_on: [regional-1]
+    depends_on: *granted
     ports:
       - ${VERGE_BIND:-127.0.0.1}:8885:8883
     volumes:
@@ -73,7 +92,7 @@ services:
     <<: *member
     entrypoint: [/usr/bin/verge-cloud]
     command: run --config /etc/verge/config/cloud.toml
-    depends_on: [regional-1]
+    depends_on: *granted
     volumes:
       - ./compose/config:/etc/verge/config:ro
       - ./compose/secrets/cloud-1:/etc/verge/secrets:ro

@@ -19,6 +19,7 @@ from pathlib import Path
 
 WORK, ROOT = map(Path, sys.argv[1:])
 SERVICES = json.loads((WORK / "compose.json").read_text())["services"]
+MEMBERS = [name for name in SERVICES if name != "grants"]
 IMAGE = json.loads((WORK / "image.json").read_text())["OCIv1"]["config"]
 ADDRESSES = {name: f"192.0.2.{number}" for number, name in enumerate(SERVICES, 2)}
 CLIENTS = WORK / "deploy/compose/secrets/clients"
@@ -114,16 +115,33 @@ def api(node, path, body):
     return response.status, json.load(response)
 
 
+def has_no_gap_but_areas(text):
+    return all("--area" in gap for gap in json.loads(text)["gaps"])
+
+
 def use_the_mesh(running):
-    for name, service in SERVICES.items():
-        eventually(inside(name, service["healthcheck"]["test"][1:]))
+    for name in ("regional-1", "grants", "rsu-1", "rsu-2", "cloud-1"):
+        assert set(SERVICES[name].get("depends_on", [])) <= set(running)
+        running[name] = start(name)
+        if name in MEMBERS:
+            eventually(inside(name, SERVICES[name]["healthcheck"]["test"][1:]))
+        else:
+            assert running[name].wait(60) == 0
     for name in ("regional-1", "rsu-1", "rsu-2"):
-        eventually(inside(name, ["verge", "ctl", "nodes"]), lambda text: text.count("alive") == len(SERVICES))
+        eventually(inside(name, ["verge", "ctl", "nodes"]), lambda text: text.count("alive") == len(MEMBERS))
+
+    # The units are confined. The file does not say where they stand.
+    confinement = json.loads(output(inside("regional-1", ["verge", "ctl", "confinement", "--json"])))
+    assert confinement["confinement"]["mode"] == "enforce", confinement
+    eventually(inside("regional-1", ["verge", "ctl", "confinement", "--json"]), has_no_gap_but_areas)
 
     # Nothing is open to a stranger, and no vehicle may command another.
     assert run(client("pub", "rsu-1", None, "-t", "fleet/v2x/cam/x", "-n")).returncode != 0
     assert run(client("pub", "rsu-1", "car-2", "-t", "fleet/command/car-1", "-n")).returncode != 0
-    for name in SERVICES:
+    shared = ("-t", "$share/office/fleet/v2x/denm/#", "-W", "1")
+    assert run(client("sub", "regional-1", "car-2", *shared)).returncode != 0
+    output(client("sub", "regional-1", "fleet-operator", *shared))
+    for name in MEMBERS:
         assert run(inside(name, ["env", "-u", "VERGE_API_KEY_FILE", "verge", "ctl", "nodes"])).returncode != 0
 
     output(client("pub", "rsu-1", "car-1", "-t", "fleet/v2x/cam/car-1", "-m", '{"speed":13.9}'))
@@ -151,11 +169,11 @@ def main():
         assert all(port["host_ip"] == "127.0.0.1" for port in service.get("ports", []))
     assert os.readlink("/proc/self/ns/mnt") != os.readlink(f"/proc/{os.getppid()}/ns/mnt"), "run container.sh"
     make_containers()
-    running = {name: start(name) for name in SERVICES}
+    running = {}
     try:
         use_the_mesh(running)
     except BaseException:
-        for name in SERVICES:
+        for name in running:
             print(f"-- {name}", (WORK / f"{name}.log").read_text(), sep="\n", file=sys.stderr)
         raise
     finally:

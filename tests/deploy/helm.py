@@ -68,6 +68,8 @@ class Chart(Site):
             "clients.listeners.tls.enabled=false": "clients.listeners",
             "clients.listeners.tls.port=9090": "port",
             "admin.apiKeys[0].name=a,admin.apiKeys[0].role=root": "role",
+            "admin.apiKeys[0].name=a,admin.apiKeys[0].role=viewer": "administrator",
+            "mesh.grants=off": "grants",
             "node.config.shutdown.deadline=1h": "deadline",
             "cloud.storage.accessMode=ReadWriteOncePod": "accessMode",
             "cloud.storage.perPod=true,cloud.storage.existingClaim=a": "existingClaim",
@@ -261,6 +263,10 @@ class Cluster(Site):
         self.until_rolled_out(NODES)
         self.check_objects()
         self.check_defaults_are_closed()
+        self.until(
+            "grants and confinement are enforced",
+            lambda: json.loads(self.ctl("verge-2", "confinement", "--json").stdout)["gaps"] == [],
+        )
 
         # A message crosses the mesh, and another one waits in a session during the upgrade.
         # verge-2 is no issuer, but the admin Service leads to it too.
@@ -304,6 +310,12 @@ class Cluster(Site):
         self.until_rolled_out(NODES[:2])
         self.assertEqual(self.kubelet.stopped, [("verge-2", 0)])
         self.assertEqual(self.client("sub", "verge-0", *inbox, *ONE_MESSAGE).stdout, "fourth\n")
+
+        # Scaling up signs the new pod's grant, and restarts none either.
+        self.ctl("verge-0", "grants", "delete", "verge-2")
+        self.helm_upgrade("-f", UPGRADE)
+        self.until_rolled_out(NODES)
+        self.assertEqual(self.kubelet.stopped, [("verge-2", 0)])
 
         self.check_other_shapes()
         self.call("helm", "uninstall", "verge")
@@ -563,7 +575,7 @@ class Cluster(Site):
             "verge-admin-tls", [f"tls.crt={cert}", f"tls.key={key}", "ca.crt=admin-ca/ca.pem"]
         )
         self.call("verge", "passwd", "operators", "olga", stdin="password of olga\n")
-        self.viewer = self.write_secret("monitoring")
+        self.write_secret("monitoring")
         self.kubectl("delete", "secret", "verge-admin")
         self.secret("verge-admin", ["admin=admin.secret", "monitoring", "operators"])
         self.kubectl(
@@ -604,7 +616,8 @@ class Cluster(Site):
 
         def speeds():
             url = f"https://{self.kubelet.pods[CLOUD].address}:18083/api/v1/query"
-            headers = {"Authorization": f"Bearer {self.viewer}", "Content-Type": "application/json"}
+            key = (self.dir / "admin.secret").read_text().strip()
+            headers = {"Authorization": f"Bearer {key}", "Content-Type": "application/json"}
             query = {
                 "sql": "SELECT origin, speed FROM messages WHERE topic = 'clients/car-17/state'"
             }

@@ -1,7 +1,7 @@
 """Stands in for the scheduler, the kubelet, the cluster's DNS and cert-manager's csi-driver.
 
 It reads each Pod from the API server, and runs its command with its environment, volumes, account and
-probes, in its own network and on a read-only root that has only the programs and the C library.
+probes, in its own network and on a read-only root that has only the programs, sh, sleep and the C library.
 It enforces no resource limit, seccomp profile or network policy.
 """
 
@@ -66,6 +66,8 @@ class Kubelet:
                 pod.keep()
             elif (status := pod.stop()) is not None:
                 self.stopped.append((name, status))
+                for sidecar in pod.sidecars:
+                    self.site.kill(sidecar)
                 del self.pods[name]
                 self.site.api(self.path(f"pods/{name}?gracePeriodSeconds=0"), "DELETE")
         self.publish_names()
@@ -98,22 +100,23 @@ class Pod:
         self.name, self.spec = pod["metadata"]["name"], pod["spec"]
         self.uid = pod["metadata"]["uid"]
         [self.container] = self.spec["containers"]
+        self.sidecars = {f"{self.name}-{it['name']}": it for it in self.spec.get("initContainers", [])}
         self.account = self.spec["securityContext"]
         self.dir = kubelet.dir / self.uid
         self.dir.mkdir()
         self.projected, self.versions = {}, itertools.count()
         self.is_ready = self.stopping_since = self.got_sigterm = None
-        self.env = self.environment()
+        self.env = self.environment(self.container)
         self.issued = None
         self.project_volumes()
         self.start()
 
-    def environment(self):
+    def environment(self, container):
         env = {"PATH": "/usr/bin", "HOSTNAME": self.name}
-        for source in self.container.get("envFrom", []):
+        for source in container.get("envFrom", []):
             secret = self.kubelet.secrets[source["secretRef"]["name"]]
             env |= {key: value.decode() for key, value in secret.items()}
-        for variable in self.container["env"]:
+        for variable in container["env"]:
             if "value" in variable:
                 env[variable["name"]] = variable["value"]
             else:
@@ -185,7 +188,25 @@ class Pod:
 
     def start(self):
         link = f"pod{self.uid[:8]}"
-        root = self.dir / "root"
+        network = [
+            # Process 1 is the test, whose network has the bridge.
+            ["ip", "link", "add", "eth0", "type", "veth", "peer", "name", link, "netns", "1"],
+            ["nsenter", "--target=1", "--net", "ip", "link", "set", link, "master", "pods", "up"],
+            ["ip", "address", "add", f"{self.address}/{NETWORK.prefixlen}", "dev", "eth0"],
+            ["ip", "link", "set", "eth0", "up"],
+            ["ip", "link", "set", "lo", "up"],
+        ]
+        script = self.script(self.container, self.dir / "root", network)
+        self.site.start(self.name, "unshare", "--net", "--mount", "sh", "-ec", script)
+        self.process = self.site.servers[self.name]
+        own_network = f"/proc/{self.process.pid}/ns/net"
+        while os.readlink(own_network) == os.readlink("/proc/self/ns/net"):
+            time.sleep(0.01)
+        for name, container in self.sidecars.items():
+            script = self.script(container, self.dir / name, [])
+            self.site.start(name, "nsenter", f"--net={own_network}", "unshare", "--mount", "sh", "-ec", script)
+
+    def script(self, container, root, steps):
         (root / "etc").mkdir(parents=True)
         (root / "etc/nsswitch.conf").write_text("hosts: files\n")
         (root / "etc/host.conf").write_text("multi on\n")
@@ -195,37 +216,28 @@ class Pod:
             (Path(os.environ["BIN_DIR"], it), f"/usr/bin/{it}", "ro")
             for it in ("verge", "verge-cloud")
         ]
+        binds += [(Path("/bin/sh"), "/bin/sh", "ro"), (Path("/bin/sleep"), "/usr/bin/sleep", "ro")]
         binds += [(self.kubelet.hosts, "/etc/hosts", "ro")]
-        for mount in self.container["volumeMounts"]:
+        for mount in container["volumeMounts"]:
             binds += [
                 (self.source_of(mount), mount["mountPath"], "ro" if mount.get("readOnly") else "rw")
             ]
-        steps = [
-            # Process 1 is the test, whose network has the bridge.
-            ["ip", "link", "add", "eth0", "type", "veth", "peer", "name", link, "netns", "1"],
-            ["nsenter", "--target=1", "--net", "ip", "link", "set", link, "master", "pods", "up"],
-            ["ip", "address", "add", f"{self.address}/{NETWORK.prefixlen}", "dev", "eth0"],
-            ["ip", "link", "set", "eth0", "up"],
-            ["ip", "link", "set", "lo", "up"],
-            ["mount", "--bind", "-o", "ro", root, root],
-        ]
+        steps += [["mount", "--bind", "-o", "ro", root, root]]
         for source, path, mode in binds:
             target = root / path.lstrip("/")
             (target if source.is_dir() else target.parent).mkdir(parents=True, exist_ok=True)
             if not source.is_dir():
                 target.touch()
             steps += [["mount", "--bind", "-o", mode, source, target]]
-        command = [self.expand(word) for word in self.container["command"] + self.container["args"]]
-        steps += [["exec", *self.confined(root, command)]]
-        script = "\n".join(shlex.join(map(str, step)) for step in steps)
-        self.site.start(self.name, "unshare", "--net", "--mount", "sh", "-ec", script)
-        self.process = self.site.servers[self.name]
+        command = [self.expand(word) for word in container["command"] + container.get("args", [])]
+        steps += [["exec", *self.confined(root, command, self.environment(container))]]
+        return "\n".join(shlex.join(map(str, step)) for step in steps)
 
-    def confined(self, root, command):
+    def confined(self, root, command, env):
         account = self.account
         return [
             *("setpriv", "--no-new-privs", "env", "-i"),
-            *(f"{key}={value}" for key, value in self.env.items()),
+            *(f"{key}={value}" for key, value in env.items()),
             *("/usr/sbin/chroot", f"--userspec=+{account['runAsUser']}:+{account['runAsGroup']}"),
             *(f"--groups=+{account['fsGroup']}", root, *command),
         ]
@@ -233,7 +245,7 @@ class Pod:
     def exec(self, *command, **options):
         """Like `kubectl exec`."""
         inside = ("nsenter", f"--target={self.process.pid}", "--net", "--mount")
-        return self.site.call(*inside, *self.confined(self.dir / "root", command), **options)
+        return self.site.call(*inside, *self.confined(self.dir / "root", command, self.env), **options)
 
     def passes(self, probe):
         get = self.container[probe]["httpGet"]

@@ -30,6 +30,11 @@ mesh:
   # Nodes that may change users, permissions, rules and bans. Defaults to the first two pods.
   # Use the same list on every member of the mesh.
   issuers: []
+  # "enforce" refuses a link to a member without a grant, and its messages beyond that; "count" only counts.
+  # The issuers sign the grants of this release's pods. Sign those of other members yourself.
+  grants: enforce
+  # The same for what roadside units read and claim. The issuers set it for the whole mesh at each start.
+  confinement: enforce
 
 clients:
   # Secret with tls.crt and tls.key for the listeners.
@@ -48,6 +53,7 @@ clients:
     permission = "allow"
     action = "all"
     topics = ["clients/${username}/#"]
+    subscription = "plain"
   # Further keys of [[listeners]] go beside the port, such as connections_max or proxy_protocol.
   listeners:
     tls: {enabled: true, port: 8883}
@@ -63,7 +69,7 @@ clients:
 admin:
   # Secret with one entry per API key, under the key's name, and `operators` if there are any.
   secretName: verge-admin
-  # `verge ctl` in a pod uses the first key.
+  # `verge ctl` in a pod uses the first key, and the container `grants` the first of an administrator.
   apiKeys:
     - {name: admin, role: administrator}
   # Accounts, as {name, role}. Their passwords are in `operators`, a file written by `verge passwd`.

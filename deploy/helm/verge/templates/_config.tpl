@@ -28,11 +28,16 @@
 {{- end }}
 {{- end }}
 
+{{/* The issuers, separated by spaces. Independent of node.replicas, so that scaling restarts no pod. */}}
+{{- define "verge.issuers" -}}
+{{- $name := include "verge.fullname" . -}}
+{{ default (list (printf "%s-0" $name) (printf "%s-1" $name)) .Values.mesh.issuers | join " " }}
+{{- end }}
+
 {{/* The settings of both tiers, as YAML. */}}
 {{- define "verge.commonSettings" -}}
 {{- $name := include "verge.fullname" . -}}
-{{- /* Independent of node.replicas, so that scaling restarts no pod. */ -}}
-{{- $issuers := default (list (printf "%s-0" $name) (printf "%s-1" $name)) .Values.mesh.issuers -}}
+{{- $issuers := include "verge.issuers" . | splitList " " -}}
 {{- /* Every node behind the admin Service must pass changes on to an issuer. In tens, for the same reason. */ -}}
 {{- $peers := concat $issuers (default list .Values.admin.peers) -}}
 {{- range until (int (mul 10 (div (add .Values.node.replicas 9) 10))) -}}
@@ -54,6 +59,9 @@ mesh:
   {{- if .Values.mesh.crl }}
   crl: /etc/verge/mesh-ca/crl.pem
   {{- end }}
+  verify_relayed: true
+fleet:
+  grants: {{ default "enforce" .Values.mesh.grants }}
 settings:
   issuers: {{ toJson $issuers }}
 admin:

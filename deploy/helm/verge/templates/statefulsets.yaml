@@ -12,6 +12,17 @@
 {{- $clients := $.Values.clients }}
 {{- $certManager := default dict $.Values.mesh.certManager }}
 {{- $shutdown := $.Values.shutdown }}
+{{- $image := printf "%s:%s" (required "set image.repository to where you pushed the image of deploy/Containerfile" $.Values.image.repository) (toString (default $.Chart.AppVersion $.Values.image.tag)) }}
+{{- /* The API key by which the container `grants` signs. */}}
+{{- $signer := "" }}
+{{- if $isNode }}
+{{- range reverse $admin.apiKeys }}
+{{- if eq .role "administrator" }}{{ $signer = .name }}{{ end }}
+{{- end }}
+{{- if and (not $signer) (ne (toString $.Values.mesh.grants) "count") }}
+{{- fail "admin.apiKeys: add a key of the role administrator, which signs the pods' grants" }}
+{{- end }}
+{{- end }}
 {{- /* Secrets that are mounted whole, by their directory in /etc/verge. */}}
 {{- $secrets := dict "admin" $admin.secretName "admin-tls" $admin.tlsSecretName }}
 {{- if $isNode }}
@@ -90,9 +101,41 @@ spec:
               {{- include "verge.tierSelector" $it | nindent 14 }}
         {{- end }}
       {{- end }}
+      {{- if $signer }}
+      initContainers:
+        # A sidecar, because only it reaches an API on loopback and sees new replicas without a restart.
+        - name: grants
+          restartPolicy: Always
+          image: {{ quote $image }}
+          imagePullPolicy: {{ $.Values.image.pullPolicy }}
+          command: [/bin/sh, /etc/verge/grants/grants.sh]
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: VERGE_API_KEY_FILE
+              value: /etc/verge/admin/{{ $signer }}
+            {{- if $admin.tlsSecretName }}
+            - name: VERGE_ADMIN
+              value: https://localhost:18083
+            - name: VERGE_ADMIN_CA
+              value: /etc/verge/admin-tls/ca.crt
+            {{- end }}
+          securityContext:
+            {{- toYaml $.Values.securityContext | nindent 12 }}
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+            limits: {memory: 64Mi}
+          volumeMounts:
+            - {name: grants, mountPath: /etc/verge/grants, readOnly: true}
+            - {name: admin, mountPath: /etc/verge/admin, readOnly: true}
+            {{- if $admin.tlsSecretName }}
+            - {name: admin-tls, mountPath: /etc/verge/admin-tls, readOnly: true}
+            {{- end }}
+      {{- end }}
       containers:
         - name: verge
-          image: "{{ required "set image.repository to where you pushed the image of deploy/Containerfile" $.Values.image.repository }}:{{ default $.Chart.AppVersion $.Values.image.tag }}"
+          image: {{ quote $image }}
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
           command: [{{ ternary "/usr/bin/verge" "/usr/bin/verge-cloud" $isNode }}]
           args:
@@ -198,6 +241,10 @@ spec:
           emptyDir: {}
         - name: config
           configMap: {name: {{ $name }}}
+        {{- if $signer }}
+        - name: grants
+          configMap: {name: {{ $name }}-grants}
+        {{- end }}
         - name: mesh
           {{- if $certManager.issuerName }}
           # The pods share one template, so only a driver can give each its own key and renew it in place.
