@@ -27,7 +27,7 @@ TEST := $(CARGO) test --release --workspace
 # Runs a step under a name and a time limit in seconds, and prints its time.
 STEP := tests/step.sh
 TOOLS := $(abspath $(TARGET))
-export PATH := $(TOOLS)/servers/bin:$(PATH):$(TOOLS)/cargo-nextest/bin
+export PATH := $(TOOLS)/servers/bin:$(PATH):$(TOOLS)/cargo-nextest/bin:$(TOOLS)/helm/bin
 # jemalloc compiles each file three times, with debug information that every profile strips.
 export EXTRA_CFLAGS ?= -g0
 # Outside CI, a user who may not mount skips the checks that need root.
@@ -66,6 +66,8 @@ test-deps: deps ## Install the tests' tools, and unpack their servers into the b
 	@cmp -s $(KAFKA_POM) $(TOOLS)/kafka/pom.xml || { rm -rf $(TOOLS)/kafka \
 		&& mvn -B -q -f $(KAFKA_POM) dependency:copy-dependencies -DoutputDirectory=$(TOOLS)/kafka \
 		&& cp $(KAFKA_POM) $(TOOLS)/kafka/pom.xml; }
+	@command -v helm >/dev/null || ! command -v micromamba >/dev/null \
+		|| micromamba create -q -y -p $(TOOLS)/helm -c conda-forge kubernetes-helm=4
 	@command -v cargo-nextest >/dev/null \
 		|| { command -v micromamba >/dev/null \
 			&& micromamba create -q -y -p $(TOOLS)/cargo-nextest -c conda-forge cargo-nextest=$(NEXTEST_VERSION); } \
@@ -165,7 +167,7 @@ test: test-rust test-counts ## The short check: one small instance of every kind
 		--set handover.linger=2s --set shutdown.deadline=2s
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync=line test-libraries test-scripts
 	@$(STEP) "demo" 300 $(MAKE) --no-print-directory --assume-old=demo-programs run DEMO_ARGS='--vehicles 10 --seconds 10 --calm'
-	@[ -z "$$VERGE_TEST_UNPRIVILEGED" ] || echo "SKIPPED without root: full disks and network namespaces"
+	@[ -z "$$VERGE_TEST_UNPRIVILEGED" ] || echo "SKIPPED without root: full disks, network namespaces and the doors"
 
 # Two parts of `test` that run side by side: the first keeps a core busy, and the second mostly waits.
 # Without `MAKEFLAGS=`, cargo looks for make's job server.
@@ -179,6 +181,7 @@ test-libraries:
 test-scripts:
 	@$(STEP) "reference" 300 deploy/reference/generate.py --check $(BIN)
 	@$(STEP) "monitoring" 600 tests/deploy/monitoring.sh $(DIRS)
+	@BIN_DIR=$(abspath $(BIN)) $(STEP) "doors" 300 tests/deploy/doors.py
 	@$(STEP) "V2X" 900 tests/v2x/run.sh $(DIRS)
 	@$(STEP) "vehicle examples" 600 tests/vehicles/run.sh $(DIRS)
 	@MAKEFLAGS= $(STEP) "package" 600 tests/deploy/package.sh $(DIRS)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Lints every shell, Python and JavaScript file that .ci/unlinted.txt does not list: shellcheck,
-# ruff and ESLint on all of them, mypy on Python outside tests/ and on tests/checker, and tsc on the
-# dashboard.
+# ruff and ESLint on all of them, mypy on Python outside tests/, on tests/checker and on the doors
+# test, and tsc on the dashboard.
 #
 # Usage: .ci/lint-scripts.sh BUILD_DIR    (ruff, mypy, ESLint and tsc are installed there on first use)
 set -euo pipefail
@@ -46,6 +46,8 @@ if [ "${#typed[@]}" -gt 0 ]; then
     pypi_tool "$mypy" --strict --cache-dir=/dev/null "${typed[@]}"
     # The checker imports tests/interop/harness.py, which has no annotations.
     MYPYPATH=tests/interop pypi_tool "$mypy" --strict --cache-dir=/dev/null --follow-imports=silent tests/checker
+    pypi_tool "$mypy" --strict --cache-dir=/dev/null --follow-imports=silent \
+        --allow-untyped-calls tests/deploy/doors.py
 fi
 
 VERGE_NPM_DIR="$(tests/dashboard/packages.sh "$build_dir")"
