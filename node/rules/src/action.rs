@@ -7,7 +7,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use verge_mqtt_proto::{QoS, TopicName};
 
+use crate::query::Query;
 use crate::template::Template;
+use crate::topic::TopicTemplate;
 use crate::value::Value;
 use crate::{Result, codec};
 
@@ -77,7 +79,7 @@ pub struct PublishSpec {
 /// A compiled [`PublishSpec`].
 #[derive(Debug, Clone)]
 pub struct Publisher {
-    topic: Template,
+    topic: TopicTemplate,
     payload: Template,
     qos: Template,
     retain: Template,
@@ -217,12 +219,16 @@ impl fmt::Display for Destination {
 }
 
 impl Action {
-    pub(crate) fn compile(spec: &ActionSpec) -> Result<Self> {
+    pub(crate) fn compile(spec: &ActionSpec, query: &Query) -> Result<Self> {
         let send = |kind, name| {
             Destination::new(kind, name).map(Self::Send).map_err(|it| format!("name: {it}"))
         };
         match spec {
-            ActionSpec::Republish(spec) => Ok(Self::Republish(Box::new(Publisher::compile(spec)?))),
+            ActionSpec::Republish(spec) => {
+                let mut publisher = Publisher::compile(spec)?;
+                publisher.topic.aliases = query.aliases_of_names();
+                Ok(Self::Republish(Box::new(publisher)))
+            }
             ActionSpec::Log {} => Ok(Self::Log),
             ActionSpec::Sink { name } => send(Destination::SINK, name),
             ActionSpec::Webhook { name } => send(Destination::WEBHOOK, name),
@@ -278,7 +284,7 @@ impl Publisher {
         };
         let payload = spec.payload.as_deref().unwrap_or("${payload}");
         let this = Self {
-            topic: template("topic", &spec.topic)?,
+            topic: TopicTemplate::parse(&spec.topic).map_err(|cause| format!("topic: {cause}"))?,
             payload: template("payload", if payload.is_empty() { "${.}" } else { payload })?,
             qos: scalar("qos", &spec.qos, "${qos}")?,
             retain: scalar("retain", &spec.retain, "${retain}")?,

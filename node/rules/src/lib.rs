@@ -31,6 +31,7 @@ pub mod schema;
 pub mod template;
 #[cfg(test)]
 mod tests;
+mod topic;
 pub mod value;
 mod window;
 

@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use verge_mqtt_proto::topic::matching::matches;
 
-use crate::ast::{Each, Field, Statement};
+use crate::ast::{Each, Expr, Field, Statement};
 use crate::eval::{Evaluation, Input, Over};
 use crate::event::AnyEvent;
 use crate::event::Event;
@@ -32,6 +32,25 @@ impl Query {
     /// The position of the first mistake, and what was expected there.
     pub fn compile(sql: &str, schemas: &Schemas) -> Result<Self> {
         Ok(Self { statement: parse::statement(sql, schemas)?, groups: Mutex::default() })
+    }
+
+    /// The fields that SELECT or DO fill with a client's name as it is.
+    pub(crate) fn aliases_of_names(&self) -> Vec<bytes::Bytes> {
+        let mut names = Vec::from(crate::topic::NAMES.map(bytes::Bytes::from));
+        for field in self
+            .statement
+            .fields
+            .iter()
+            .chain(self.statement.each.iter().flat_map(|each| &each.fields))
+        {
+            if let Field::One(Expr::Path(from), to) = field
+                && names.contains(&from.root)
+                && to.steps.is_empty()
+            {
+                names.push(to.root.clone());
+            }
+        }
+        names.split_off(crate::topic::NAMES.len())
     }
 
     /// Whether FROM selects messages to this topic.

@@ -62,6 +62,16 @@ impl RuleSpec {
         let has = |list: &[String], name| list.is_empty() || list.iter().any(|it| it == name);
         self.enable && has(&self.roles, role) && has(&self.regions, region)
     }
+
+    /// Filters that cover the topics to which it republishes.
+    pub fn republished_filters(&self) -> impl Iterator<Item = String> {
+        self.actions.iter().filter_map(|action| match action {
+            ActionSpec::Republish(spec) => {
+                crate::topic::TopicTemplate::parse(&spec.topic).ok().map(|topic| topic.filter())
+            }
+            _ => None,
+        })
+    }
 }
 
 /// What a rule has counted at this node.
@@ -120,7 +130,7 @@ impl Rule {
         }
         let query = Query::compile(&spec.sql, schemas).map_err(|cause| format!("sql: {cause}"))?;
         let actions = spec.actions.iter().enumerate().map(|(index, action)| {
-            Action::compile(action).map_err(|cause| format!("actions[{index}].{cause}"))
+            Action::compile(action, &query).map_err(|cause| format!("actions[{index}].{cause}"))
         });
         let actions = actions.collect::<Result<_>>()?;
         Ok(Self { spec, query, actions, counts: <_>::default(), last_error: Mutex::default() })

@@ -40,6 +40,11 @@ impl FieldPath {
         self.0.iter().fold(row.clone(), |value, key| value.field(key.as_bytes()))
     }
 
+    /// Its key, if it has one.
+    pub(crate) fn only_key(&self) -> Option<&str> {
+        self.0.first().filter(|_| self.0.len() == 1).map(String::as_str)
+    }
+
     fn parse(text: &str) -> Option<Self> {
         let (mut keys, mut rest) = (Vec::new(), text.strip_prefix('.').unwrap_or(text));
         while !rest.is_empty() {
@@ -90,8 +95,8 @@ impl Template {
     #[doc(hidden)]
     #[must_use]
     pub fn only_field(&self) -> Option<&str> {
-        let [Part::Field(FieldPath(keys))] = &self.parts[..] else { return None };
-        keys.first().filter(|_| keys.len() == 1).map(String::as_str)
+        let [Part::Field(path)] = &self.parts[..] else { return None };
+        path.only_key()
     }
 
     /// The value of a template that is one placeholder, with its type. Otherwise the text.
@@ -128,7 +133,11 @@ impl Template {
         self.fill(row, |_, value| escape(&value.text()).into_owned().into())
     }
 
-    fn fill(&self, row: &Value, text_of: impl Fn(usize, &Value) -> Bytes) -> Result<Bytes> {
+    pub(crate) fn fill(
+        &self,
+        row: &Value,
+        text_of: impl Fn(usize, &Value) -> Bytes,
+    ) -> Result<Bytes> {
         let (mut text, mut room) = (Vec::new(), RENDERED_BYTES_MAX);
         for (place, part) in self.parts.iter().enumerate() {
             match part {
