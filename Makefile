@@ -199,7 +199,7 @@ quick: ## The cores' tests, in seconds, without RocksDB.
 
 .PHONY: test-released
 # The commit of the previous release.
-RELEASED := 098d7d9
+RELEASED := 742e8a18
 test-released: test-programs ## The previous release in one mesh with these programs, and an upgrade from it. Builds that release once. VERGE_RELEASED_ONLY=1 runs it alone.
 	@CARGO="$(CARGO)" $(STEP) "released programs" 0 tests/released/build.sh $(RELEASED) $(TOOLS)
 	@$(STEP) "mesh with the release" 1800 tests/released/run.sh $(RELEASED) $(TOOLS)/released/$(RELEASED) $(DIRS)
@@ -226,7 +226,7 @@ interop: test-programs ## Tests with real servers and tools: S3, MongoDB, Keyclo
 .PHONY: soak-once
 soak-once: build test-deps ## The large and the timed tests, one at a time, and a whole round of the simulation.
 	$(TEST) --lib --test processes -- --ignored --test-threads 1 \
-		--skip abuse:: --skip seaweedfs:: --skip mongodb:: --skip keycloak:: --skip apache_kafka:: --skip upkeep::bench --skip rules::bench --skip functions::bench --skip terminals::bench
+		--skip abuse:: --skip seaweedfs:: --skip mongodb:: --skip keycloak:: --skip apache_kafka:: --skip upkeep::bench --skip rules::bench --skip functions::bench --skip terminals::bench --skip permits::bench
 	VERGE_SIM_ROUND=0 $(TEST) --test simulation -- --include-ignored
 
 soak: soak-once ## The same, then hundreds of kills, long storms, and simulation until interrupted.
@@ -286,7 +286,11 @@ bench-files: build ## Files for updates: bytes over the backhaul, the rate besid
 	@deploy/unpack-servers.sh $(TARGET) nginx
 	tests/interop/files_bench.py $(BIN)/verge $(TARGET)/servers/bin/nginx
 
-.PHONY: bench-leases bench-programs
+.PHONY: bench-leases bench-permits bench-programs
+bench-permits: test-deps ## What the check of a unit's permits adds to the instructions of a forwarded message.
+	$(CARGO) build --release -p verge --config 'profile.release.package.verge.strip="none"'
+	$(TEST) --test processes operate::permits::bench -- --ignored --nocapture
+
 bench-leases: build ## What confining units adds to a handover between two of them.
 	$(TEST) --test processes operate::confinement_bench -- --ignored --nocapture
 

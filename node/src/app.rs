@@ -36,6 +36,7 @@ use verge_mesh_proto::MeshCore;
 use verge_runtime::clock::{self, Clock, rfc3339};
 pub use verge_runtime::command::environment;
 use verge_runtime::descriptors;
+use verge_runtime::private::Readers;
 use verge_service::admin::remote::Remote;
 use verge_service::admin::server::{AdminError, AdminServer};
 use verge_service::fleet::{Fleet, FleetError, Managed};
@@ -207,10 +208,12 @@ impl Node {
             .map_err(|it| StartError::Access(it.to_string()))?;
         let access_runtime = AccessRuntime::start()?;
         let access = Access::new(&config, &access_runtime, clock).map_err(StartError::Access)?;
+        access.witness().set_guard(admin_server.guard());
+        access.witness().set_tls(live.as_ref());
         let users = access.users();
-        let passwords =
-            users.as_ref().map(|it| PasswordThreads::unwatched(it, clock)).transpose()?;
+        let passwords = users.as_ref().map(|it| PasswordThreads::spawn(it, clock)).transpose()?;
         let store = Arc::new(store::open(&config)?);
+        Readers::Owner.restrict(&config.node.data_dir);
         let of_fleet = |error: FleetError| StartError::Access(error.to_string());
         managed.seed(&*store).map_err(of_fleet)?;
         if let Some(authn) = &users {
@@ -518,6 +521,7 @@ impl Node {
         threads.disk = Some(crate::disk::spawn(Arc::clone(&disk), alarm, admin_stopped.clone())?);
         threads.sys = Some(crate::sys::spawn(Arc::clone(&admin), every, sys_stopped)?);
         access_runtime.handle().spawn(admin::history::record(Arc::downgrade(&admin)));
+        access_runtime.handle().spawn(admin::fleet::permits::maintain(Arc::downgrade(&admin)));
         threads.admin = Some(admin_server.serve(admin::routes(Arc::clone(&admin)), admin_stopped)?);
         threads.fleet = Some(fleet.spawn(admin, links)?);
 

@@ -23,7 +23,7 @@ pub(crate) fn problems(config: &Config) -> Vec<String> {
         config.mesh.is_on().then(|| line(identity_anew(&config.mesh, &config.node.id))).flatten(),
         ca.and_then(|it| line(it.check())).map(|it| format!("fleet.ca_dir: {it}")),
         line(State::load(config, None)),
-        line(Rules::load(&config.admin)),
+        line(Rules::load(config)),
         line(Level::of(&config.log)),
     ];
     let mut lines = unreadable_files(config);
@@ -36,13 +36,14 @@ pub(crate) fn problems(config: &Config) -> Vec<String> {
     lines
 }
 
-/// The same, and what would keep vehicles from being sent to the node.
+/// The same, with rules that miss whom they mean, and what would keep vehicles from being sent to the node.
 pub(crate) fn problems_and_advice(config: &Configuration) -> Vec<String> {
     let material = config.uses_tls().then(|| Material::load(&config.tls));
     let names = material.iter().flatten().next().map(Material::names);
     let mut lines = problems(config);
     // `problems` reads the certificate only for a listener.
     lines.extend(material.and_then(line).filter(|_| lines.is_empty()));
+    lines.extend(crate::access::slips(config));
     lines.extend(Advertiser { config, names, grant: None }.problems());
     lines
 }

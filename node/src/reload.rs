@@ -242,7 +242,7 @@ impl Listeners {
                 self.doors.doorman.access.publish();
                 state.advertise(&self.doors);
             }
-            ("admin", .., Some(guard)) => guard.reload_certificate(&config.admin.access)?,
+            ("admin", .., Some(guard)) => guard.reload_files(config)?,
             _ => {}
         }
         Ok(())
@@ -443,7 +443,7 @@ impl State {
         let material = has_tls.then(|| Material::load(&wanted.tls)).transpose();
         let mut material = material.map_err(ListenError::from)?;
         let access = doors.doorman.access.prepare(&wanted).map_err(ReloadError::Access)?;
-        let admin = Rules::load(&wanted.admin).map_err(ReloadError::Access)?;
+        let admin = Rules::load(&wanted).map_err(ReloadError::Access)?;
         if let Some(rules) = &self.rules {
             rules.catalog().check(&wanted.rules).map_err(ReloadError::Access)?;
         }
@@ -493,6 +493,7 @@ impl State {
             opened.push(listener);
         }
 
+        doors.doorman.access.witness().set_tls(live.as_ref());
         if let (Some(live), Some(material)) = (&live, material) {
             live.replace(material);
             done.changed.push("certificates were read again".to_owned());

@@ -87,6 +87,7 @@ class Mesh:
         regionals = [it for it in self.places if it.role is Role.REGIONAL]
         settings = [
             "mesh.dev=true",
+            "admin.trust_loopback=true",
             f"mesh.advertise={HOST}:{self.network.ports[place].relay}",
             f"node.role={place.role}",
             f"node.region={place.region}",

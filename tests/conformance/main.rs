@@ -9,6 +9,8 @@
 
 mod bench;
 mod cases;
+#[path = "../processes/local_keys.rs"]
+mod local_keys;
 mod manifest;
 #[path = "../processes/node.rs"]
 #[expect(dead_code, reason = "process tests do more with a node")]

@@ -40,6 +40,7 @@ mod interop;
 mod lake;
 mod last_words;
 mod ledger;
+mod local_keys;
 mod manual;
 mod mesh;
 mod moves;

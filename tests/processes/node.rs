@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::local_keys;
 use crate::programs::{self, output_of};
 use crate::site::without_settings;
 use crate::time::{eventually, until};
@@ -52,6 +53,8 @@ pub(crate) struct Node {
     env: Vec<(String, OsString)>,
     /// A hard limit of its own.
     pub(crate) open_files_max: Option<usize>,
+    /// That of its admin key, unless it makes its own.
+    pub(crate) key_file: Option<PathBuf>,
     child: Option<Child>,
     /// Its `ready` lines before it was started last.
     lives: usize,
@@ -76,6 +79,7 @@ impl Node {
             home: dir.join("home"),
             env: Vec::new(),
             open_files_max: None,
+            key_file: None,
             child: None,
             lives: 0,
         }
@@ -160,6 +164,10 @@ impl Node {
     pub(crate) fn spawn(&mut self) {
         assert!(self.child.is_none(), "{} runs", self.name);
         self.lives = self.ready_lines().len();
+        local_keys::register(
+            self.admin.to_string(),
+            self.key_file.clone().unwrap_or_else(|| self.data_dir().join("admin.secret")),
+        );
         // Few open files, as from any shell: a node takes what it needs.
         let mut command = Command::new("/bin/sh");
         let limit = self.open_files_max.map_or("-S -n 256".into(), |max| format!("-n {max}"));
@@ -170,6 +178,16 @@ impl Node {
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command.stdout(append(&self.out_path())).stderr(append(&self.log_path()));
         self.child = Some(command.spawn().expect("a shell can be started"));
+    }
+
+    /// That of its options, or else the one that `verge init` puts beside its configuration.
+    pub(crate) fn data_dir(&self) -> PathBuf {
+        let option = |name| {
+            self.args.iter().skip_while(|arg| *arg != name).nth(1).map(|path| self.dir.join(path))
+        };
+        option("--data-dir")
+            .or_else(|| Some(option("--config")?.with_file_name("data")))
+            .unwrap_or_else(|| self.dir.join("verge-data"))
     }
 
     /// Starts a process that ends by itself.
@@ -458,6 +476,7 @@ pub(crate) fn agent() -> ureq::Agent {
         .timeout_global(Some(ANSWER_WITHIN))
         .http_status_as_error(false)
         .proxy(None)
+        .middleware(local_keys::present)
         // Unoptimised, clearing the default buffers costs more than a request.
         .input_buffer_size(8_192)
         .output_buffer_size(8_192)

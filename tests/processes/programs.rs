@@ -60,6 +60,7 @@ pub(crate) fn installed(name: &str) -> Command {
 
 /// Runs to the end. A program that does not end is ended, and the test fails.
 pub(crate) fn run(command: &mut Command) -> Output {
+    crate::local_keys::tell(command);
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -110,6 +111,7 @@ pub(crate) struct Running(pub(crate) Child);
 impl Running {
     /// Starts a program whose output is read when it has ended.
     pub(crate) fn spawn(command: &mut Command) -> Self {
+        crate::local_keys::tell(command);
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         Self(child.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}")))
     }

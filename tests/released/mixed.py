@@ -75,7 +75,9 @@ class Member(Node):
         return f"{self.name} ({self.release})"
 
     def start(self):
-        self.site.start(self.name, PROGRAMS[self.release] / "verge", "run", *self.options)
+        is_released = PROGRAMS[self.release] == Path(os.environ["RELEASED_DIR"])
+        upgrade_step = [] if is_released else ["--set", "admin.trust_loopback=true"]
+        self.site.start(self.name, PROGRAMS[self.release] / "verge", "run", *self.options, *upgrade_step)
         self.starts += 1
 
     def verge(self, *words, stdin=""):

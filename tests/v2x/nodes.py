@@ -17,13 +17,16 @@ NUMBERS = itertools.count()
 
 
 class Node:
-    def __init__(self, site, name, options, join=None):
+    def __init__(self, site, name, options, join=None, listener=None):
         self.site, self.name = site, name
         self.port, self.admin = free_port(), f"127.0.0.1:{free_port()}"
         self.mesh = f"127.0.0.1:{free_port(socket.SOCK_DGRAM)}"
+        url = f"tcp://127.0.0.1:{self.port}"
         self.options = [
-            *("--node-id", name, "--data-dir", name, "--listen", f"tcp://127.0.0.1:{self.port}"),
+            *("--node-id", name, "--data-dir", name),
+            *(("--set", f'listeners=[{{url="{url}", {listener}}}]') if listener else ("--listen", url)),
             *("--admin", self.admin, "--mesh-listen", self.mesh, "--set", "mesh.dev=true"),
+            *("--set", "admin.trust_loopback=true"),
             *(("--join", join.mesh) if join else ("--set", "mesh.join=[]")),
             *options,
         ]

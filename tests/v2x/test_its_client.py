@@ -8,6 +8,8 @@ from nodes import MeshTest, Node
 
 CONFIGS = Path(__file__).resolve().parents[2] / "edge-configs"
 NOT_AUTHORIZED = 0x87
+# As on the shipped listener, whose port the test replaces.
+TRUSTING = "trust_username=true"
 TRACEPARENT = ("traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
 
 
@@ -25,8 +27,8 @@ class ItsClient(MeshTest):
         super().setUpClass()
         shipped = ["--config", CONFIGS / "its-client.toml"]
         shipped += ["--set", f"authz.acl_file={CONFIGS / 'its-client-acl.toml'}"]
-        cls.west = Node(cls.site, "west", [*shipped, "--position", str(road(0))])
-        cls.east = Node(cls.site, "east", [*shipped, "--position", str(road(1500))], cls.west)
+        cls.west = Node(cls.site, "west", [*shipped, "--position", str(road(0))], None, TRUSTING)
+        cls.east = Node(cls.site, "east", [*shipped, "--position", str(road(1500))], cls.west, TRUSTING)
         cls.wait_for_links([cls.west, cls.east])
 
     def topic(self, queue, kind, sender, place):
@@ -71,6 +73,19 @@ class ItsClient(MeshTest):
         car.publish(topic, cancellation, 0)
         self.assert_gets(late, [cancellation], car)
         self.assert_gets(self.listener(self.east, "denm", denm.place, car), [], car)
+
+    def test_no_client_ends_the_stored_warning_of_another(self):
+        car, other, denm = self.connect(self.west), self.connect(self.west), Denm(road(700))
+        early, payload = self.listener(self.west, "denm", denm.place, car), denm.json_1()
+        car.publish(self.topic("inQueue", "denm", car, denm.place), payload)
+        self.assert_gets(early, [payload], car)
+
+        forged = denm.next(termination="cancellation").json_1()
+        other.publish(self.topic("inQueue", "denm", other, denm.place), forged)
+        # It is still delivered, under the name of its publisher.
+        (message,) = self.assert_gets(early, [forged], other)
+        self.assertEqual(message.topic, self.topic("outQueue", "denm", other, denm.place))
+        self.assert_gets(self.listener(self.west, "denm", denm.place, car), [payload], car)
 
     def test_a_client_writes_only_its_own_in_queue_and_reads_only_the_out_queue(self):
         car, other, denm = self.connect(self.west), self.connect(self.west), Denm(road(0))

@@ -57,6 +57,7 @@ class Node:
         self.command = [
             *("verge", "run", "--config", f"{name}.toml", "--node-id", name, "--data-dir", name),
             *("--admin", self.admin, "--mesh-listen", self.mesh, *(("--join", join.mesh) if join else ())),
+            "--set=admin.trust_loopback=true",
             *(f"--set={it}" for it in ("mesh.dev=true", "storage.reserve_bytes=0", "handover.hold=200ms", *settings)),
         ]
         self.starts = 0

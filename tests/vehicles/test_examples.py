@@ -151,7 +151,9 @@ class Examples(Road):
             self.assertIn(old, config)
             config = config.replace(old, new)
         (etc / "verge.toml").write_text(config)
-        self.start(name, "verge", "run", "--config", etc / "verge.toml", "--set=storage.reserve_bytes=0")
+        # No issuer runs, so nobody signs grants; tests/deploy/doors.py has one.
+        settings = ("--set=storage.reserve_bytes=0", "--set=fleet.grants=count")
+        self.start(name, "verge", "run", "--config", etc / "verge.toml", *settings)
         self.printed(name, "ready .*")
         return port
 

@@ -174,8 +174,8 @@ impl Wills {
         self.own.contains_key(client)
     }
 
-    pub(crate) fn own_topics(&self) -> impl Iterator<Item = &str> {
-        self.own.values().map(|it| &*it.will.topic)
+    pub(crate) fn own_topics(&self) -> impl Iterator<Item = (&ClientKey, &str)> {
+        self.own.iter().map(|(client, kept)| (client, &*kept.will.topic))
     }
 
     /// Other nodes took this one for dead, and published or cancelled these Wills of its clients.

@@ -134,6 +134,8 @@ pub(super) struct Paths {
     pub(super) key: PathBuf,
     pub(super) index: PathBuf,
     pub(super) crl: PathBuf,
+    /// The serial numbers that are on hold, one a line.
+    pub(super) held: PathBuf,
     pub(super) lock: PathBuf,
 }
 
@@ -144,8 +146,13 @@ impl Paths {
             key: dir.join("ca.key"),
             index: dir.join("index.tsv"),
             crl: dir.join("crl.pem"),
+            held: dir.join("held.txt"),
             lock: dir.join("lock"),
         }
+    }
+
+    pub(super) fn held_serials(&self) -> Result<String, PkiError> {
+        if self.held.exists() { files::read(&self.held) } else { Ok(String::new()) }
     }
 }
 
@@ -203,12 +210,19 @@ impl Authority {
     /// A revocation list that lasts two years, and as long as every certificate.
     pub(super) fn crl(&self, entries: &[index::Entry]) -> Result<String, PkiError> {
         let now = clock::now();
-        let revoked = entries.iter().filter_map(|entry| Some((entry, entry.revoked_at?)));
+        let held = self.paths.held_serials()?;
+        let is_held = |entry: &index::Entry| held.lines().any(|serial| serial == entry.serial);
+        let revoked = entries.iter().filter_map(|entry| {
+            Some((entry, entry.revoked_at.or(is_held(entry).then_some(now.unix_timestamp()))?))
+        });
         let revoked_certs: Vec<_> = revoked
             .map(|(entry, at)| RevokedCertParams {
                 serial_number: SerialNumber::from(unhex(&entry.serial)),
                 revocation_time: OffsetDateTime::from_unix_timestamp(at).unwrap_or(now),
-                reason_code: None,
+                reason_code: entry
+                    .revoked_at
+                    .is_none()
+                    .then_some(rcgen::RevocationReason::CertificateHold),
                 invalidity_date: None,
             })
             .collect();

@@ -1,5 +1,7 @@
 //! Certificates for keys that nodes have made themselves.
 
+use std::collections::BTreeSet;
+
 use rcgen::{DnType, SubjectPublicKeyInfo};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -168,6 +170,33 @@ impl CaFolder<'_> {
         let authority = Authority::open(self)?;
         let own = parse_x509_certificate(&authority.own);
         Ok(own.map(|(_, it)| authority_id(it.public_key().raw)).unwrap_or_default())
+    }
+
+    /// Puts the listener certificates of exactly these nodes on hold in `crl.pem`, for the vehicles that read it.
+    ///
+    /// # Errors
+    /// The folder cannot be used.
+    pub fn hold_listeners(self, nodes: &BTreeSet<String>) -> Result<(), PkiError> {
+        let paths = super::Paths::of(self.dir);
+        let _lock = files::lock(&paths.lock)?;
+        let entries = index::load(&paths.index)?;
+        let (mut unpaired, mut held) = (BTreeSet::new(), String::new());
+        // A key gets two entries at a time: for the mesh, and then for its listeners.
+        for entry in entries
+            .iter()
+            .rev()
+            .filter(|entry| entry.kind.starts_with(KIND_PREFIX) && nodes.contains(&entry.name))
+        {
+            if !unpaired.remove(&entry.kind) {
+                unpaired.insert(&entry.kind);
+                held.extend([&entry.serial, "\n"]);
+            }
+        }
+        if held.is_empty() && !paths.held.exists() {
+            return Ok(());
+        }
+        files::replace(&paths.held, files::PUBLIC_MODE, &held)?;
+        files::replace(&paths.crl, files::PUBLIC_MODE, &Authority::open(self)?.crl(&entries)?)
     }
 
     /// Whether it has certified a node of this name, and that certificate is still valid.

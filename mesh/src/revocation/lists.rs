@@ -102,6 +102,20 @@ impl Lists {
         self.0.iter().any(|list| list.revoked.contains(serial))
     }
 
+    /// The certificates with a serial number that these lists name, as each known signer of the list has issued them.
+    pub(super) fn named(&self, serial: &[u8]) -> Vec<Issued> {
+        let mut named = Vec::new();
+        for list in self.0.iter().filter(|list| list.revoked.contains(serial)) {
+            named.extend(list.signers.lock().keys().map(|key| Issued {
+                serial: serial.into(),
+                issuer_name: list.issuer_name.clone(),
+                issuer_key: key.clone(),
+                issuer_key_id: list.issuer_key_id.clone(),
+            }));
+        }
+        named
+    }
+
     pub(super) fn has_list_for(&self, certificate: &Issued) -> bool {
         self.0.iter().any(|list| list.is_for(certificate))
     }

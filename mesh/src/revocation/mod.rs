@@ -258,6 +258,16 @@ impl Revocation {
         Ok(())
     }
 
+    /// Whether the certificate with a serial number is revoked, where only a test of its issuer's name is left.
+    pub fn revokes_serial(&self, serial: &[u8], is_issuer: impl Fn(&[u8]) -> bool) -> bool {
+        let state = self.state.read();
+        let lists = state.lists().into_iter().chain(state.kept.as_deref());
+        let is_it = |certificate: &Issued| is_issuer(&certificate.issuer_name);
+        let mut named = lists.flat_map(|lists| lists.named(serial)).filter(is_it);
+        named.any(|certificate| state.revokes(&certificate))
+            || state.noted.iter().any(|noted| *noted.serial == *serial && is_it(noted))
+    }
+
     /// Checks a verified chain during a handshake.
     ///
     /// # Errors

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use verge_model::Principal;
 
 use crate::context::{Context, NameSource};
+use crate::mark::Mark;
 use crate::rule_set::RuleSet;
 
 /// The placeholders that [`Client::value`] fills, apart from `client_attrs.NAME`.
@@ -79,7 +80,14 @@ pub struct Certificate {
 /// A credential that can be withdrawn. Shards check it after each change, so it must not block.
 pub trait Credential: fmt::Debug + Send + Sync {
     /// Why the credential is no longer valid; `None` while it is.
-    fn withdrawn(&self) -> Option<&'static str>;
+    fn withdrawn(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// What identifies it after its connection has ended.
+    fn marks(&self) -> Vec<Mark> {
+        Vec::new()
+    }
 
     /// The [context](Login::context) that it gives its login.
     fn context(&self) -> Option<&Context> {

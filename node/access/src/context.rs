@@ -42,7 +42,6 @@ pub enum NameSource {
 /// Which ClientIds the clients of a listener may use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum ClientIdBinding {
     /// Any.
     #[default]
@@ -54,10 +53,6 @@ pub enum ClientIdBinding {
 }
 
 impl Credential for Context {
-    fn withdrawn(&self) -> Option<&'static str> {
-        None
-    }
-
     fn context(&self) -> Option<&Context> {
         Some(self)
     }

@@ -191,16 +191,28 @@ impl Directory {
         self.inner.read().has_login_rights
     }
 
-    /// Visits the rules of a subject, such as `all`, or of each role for `roles/`. `visit` must not use the database.
+    /// Visits the rules of a subject, such as `all`, or of each one of a kind, such as `roles/`. `visit` must not use the database.
     pub(crate) fn visit_rules(&self, subject: &str, mut visit: impl FnMut(&str, &RuleSet)) {
         let inner = self.inner.read();
+        let is_kind = subject.split_once('/').is_some_and(|(_, name)| name.is_empty());
         let from = inner.acls.range::<str, _>((Bound::Included(subject), Bound::Unbounded));
         for (key, (rules, _)) in from {
             match key.strip_prefix(subject) {
-                Some(rest) if rest.is_empty() || subject == ROLES => visit(rest, rules),
+                Some(rest) if rest.is_empty() || is_kind => visit(rest, rules),
                 Some(_) | None => break,
             }
         }
+    }
+
+    /// Visits all users. `visit` must not use the database.
+    pub(crate) fn visit_users(&self, mut visit: impl FnMut(&str, &User)) {
+        self.inner.read().users.iter().for_each(|(name, user)| visit(name, user));
+    }
+
+    /// The rules of one subject, as they were given.
+    #[must_use]
+    pub fn acl(&self, subject: &str) -> Option<Value> {
+        from_json(&self.inner.read().acls.get(subject)?.1).ok()
     }
 
     /// The user whose roles a client has. One with a password is that client only if the password

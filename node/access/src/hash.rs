@@ -10,6 +10,8 @@ use sha1::Sha1;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 use subtle::ConstantTimeEq;
 
+use crate::mark::Stamp;
+
 /// Most PBKDF2 iterations: about a second of work.
 pub const ITERATIONS_MAX: u32 = 2_000_000;
 
@@ -105,6 +107,12 @@ impl PasswordHash {
         let mut this = Self { scheme, salt: salt.into(), hash: vec![0; 32] };
         this.hash = this.derive(password).unwrap_or_default();
         this
+    }
+
+    /// Changes with the salt or the hash.
+    #[must_use]
+    pub fn stamp(&self) -> Stamp {
+        Stamp::of(&[&self.salt, &self.hash])
     }
 
     /// A hash as EMQX stores it: in hexadecimal, with a salt that is used as text.

@@ -25,8 +25,10 @@ pub mod failures;
 pub mod file;
 pub mod flapping;
 pub mod hash;
+pub mod mark;
 pub mod password;
 pub mod pattern;
+pub mod permit;
 pub mod policy;
 #[doc(hidden)]
 pub mod readable;

@@ -18,6 +18,7 @@ use crate::context::NameSource;
 use crate::directory::copies::{self, Leases};
 use crate::directory::{Directory, User};
 use crate::flapping::Flapping;
+use crate::mark::Witness;
 use crate::rule::{Action, Permission, Request};
 use crate::rule_set::{RuleSet, Verdict};
 
@@ -35,6 +36,8 @@ pub struct Policy {
     pub trusts_claimed_names: bool,
     /// Built-in users, rules and bans.
     pub directory: Arc<Directory>,
+    /// Knows the other credentials.
+    pub witness: Option<Arc<dyn Witness>>,
     /// The detector of flapping clients, if it is enabled.
     pub flapping: Option<Arc<Flapping>>,
     /// Denied requests.

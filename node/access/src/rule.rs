@@ -54,6 +54,12 @@ impl Action {
     }
 }
 
+/// Whether a name is empty or has white space at an end, as after a slip in typing or copying.
+#[must_use]
+pub fn is_odd_name(name: &str) -> bool {
+    name.is_empty() || name.trim() != name
+}
+
 /// A request to authorise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Request<'a> {
@@ -282,6 +288,15 @@ impl Who {
         match prepared.flatten().filter(|name| name.as_str() != value) {
             Some(name) => Self::Any(vec![is(value), is(name.as_str())]),
             None => is(value),
+        }
+    }
+
+    /// A name in it that is empty, or has white space at an end.
+    pub(crate) fn odd_name(&self) -> Option<&str> {
+        match self {
+            Self::All(parts) | Self::Any(parts) => parts.iter().find_map(Self::odd_name),
+            Self::Is(_, name) | Self::Role(name) => is_odd_name(name).then_some(name),
+            Self::Anonymous | Self::Matches(..) | Self::Address(_) => None,
         }
     }
 

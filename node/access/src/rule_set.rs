@@ -21,6 +21,7 @@ pub struct RuleSet {
     index: Option<Box<Index>>,
     /// A hash of the rules that apply to subscribing.
     rules_digest: OnceLock<u64>,
+    slip: OnceLock<Option<String>>,
     /// The decision if no rule applies; `None` passes the request to the next source.
     pub(crate) otherwise: Option<Permission>,
     /// Grants every plain SUBSCRIBE and checks deliveries only, as Mosquitto does.
@@ -61,6 +62,19 @@ impl RuleSet {
     pub fn new(rules: Vec<Rule>) -> Self {
         let index = (rules.len() > UNINDEXED_MAX).then(|| Box::new(Index::of(&rules)));
         Self { rules, index, ..Self::default() }
+    }
+
+    /// The first rule whose name is empty or has white space at an end, so that it misses whom it means.
+    #[must_use]
+    pub fn slip(&self) -> Option<&str> {
+        let of = |rule: &Rule| {
+            Some(format!(
+                "rule {}: the name {:?} is empty or has white space at an end",
+                rule.number,
+                rule.who.odd_name()?
+            ))
+        };
+        self.slip.get_or_init(|| self.rules.iter().find_map(of)).as_deref()
     }
 
     /// The same list for the clients of one listener only. It sees their topics with the mountpoint.

@@ -39,7 +39,7 @@ pub(crate) fn forwarded(
         }
         () => {
             !is_own
-                && grants.has_topic(message.id.node, topic)
+                && grants.accepts(message.id.node, Some(&message.publisher), topic)
                 && mesh.lacked_regional_node(now.mono)
                 || accepts_own(shared, from, message, now.wall)
         }
@@ -63,7 +63,7 @@ pub(crate) fn accepts_own(
         let draft = v2x.draft_of(message, now).filter(|it| placed.contains(&it.key.subject));
         Some(draft?.area?.centre().degrees())
     };
-    if !shared.grants.has_topic(from, topic) {
+    if !shared.grants.accepts(from, Some(&message.publisher), topic) {
         return !refuses(shared, from, "it published", topic);
     }
     shared.grants.covers(from, at)
@@ -74,14 +74,15 @@ fn refuses(shared: &NodeShared, from: NodeKey, what: &str, topic: &str) -> bool 
     shared.grants.refuses(from, Violation::Message, format_args!("{what} on {topic:?}"))
 }
 
-/// Whether a retained value is taken in a repair.
+/// Whether a retained value is taken in a repair. A removal has no `author`.
 pub(crate) fn accepts_retained(
     shared: &NodeShared,
     from: NodeKey,
     origin: NodeKey,
+    author: Option<&str>,
     topic: &str,
 ) -> bool {
-    shared.grants.has_topic(from, topic) || tolerates(shared, from, origin, topic)
+    shared.grants.accepts(from, author, topic) || tolerates(shared, from, origin, topic)
 }
 
 /// Whether a warning or site message is merged. The area of the one that it replaces counts too.
@@ -93,9 +94,18 @@ pub(crate) fn accepts_record(shared: &NodeShared, from: NodeKey, record: &Record
     let known = shared.warnings().area_of(&record.key);
     let mut areas = record.versions().filter_map(|it| it.area).chain(known);
     let mut topics = record.topics().chain(record.versions().map(|it| &it.message.topic));
-    let is_granted = topics.all(|topic| grants.has_topic(from, topic))
-        && areas.all(|area| grants.covers(from, || Some(area.centre().degrees())));
-    is_granted || tolerates(shared, from, message.id.node, &message.topic)
+    // A version names the publisher of a rule's input, and not the rule.
+    let is_accepted = |topic: &str| grants.accepts(from, None, topic);
+    let is_covered = areas.all(|area| grants.covers(from, || Some(area.centre().degrees())));
+    match is_covered && is_accepted(&message.topic) {
+        // Its other versions may be those of other nodes.
+        true => {
+            !grants.is_enforced()
+                || grants.is_regional(from)
+                || topics.all(|topic| is_accepted(topic))
+        }
+        false => tolerates(shared, from, message.id.node, &message.topic),
+    }
 }
 
 /// Honest units offer other nodes' state too. That is no violation, but is taken only from regional nodes.

@@ -57,6 +57,11 @@ impl FromStr for Address {
                  quic://HOST[:PORT], ws://HOST[:PORT][/PATH] or wss://HOST[:PORT][/PATH]"
             )
         };
+        if text.contains('@') && !text.split_once("://").is_some_and(|(_, rest)| is_in_path(rest)) {
+            return Err(
+                "a server address has no user name or password: give them separately".to_owned()
+            );
+        }
         let (scheme, rest) = text.split_once("://").unwrap_or(("tcp", text));
         let named = ListenerScheme::from_name(scheme).ok_or_else(wanted)?;
         let scheme = match named {
@@ -84,6 +89,14 @@ impl FromStr for Address {
         }
         Ok(Self { scheme, host: host.to_owned(), port, path: path.to_owned() })
     }
+}
+
+/// Whether each `@` follows a host and a `/`.
+fn is_in_path(rest: &str) -> bool {
+    let address = rest.split_once('/').and_then(|(address, _)| split_port(address));
+    address.is_some_and(|(host, port)| {
+        !host.contains('@') && port.is_none_or(|port| port.parse::<u16>().is_ok())
+    })
 }
 
 /// Host and port of `host`, `host:port`, `[v6]` or `[v6]:port`.

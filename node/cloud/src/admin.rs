@@ -29,7 +29,6 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use verge_mesh::pem::expiry::ExpirySource;
 use verge_runtime::clock::instant;
-use verge_service::admin::guard::Guard;
 use verge_service::admin::server::AdminServer;
 use verge_service::fleet::routes::routes as between_nodes;
 use verge_service::fleet::status::{self as fleet, Alarm, ReadyQuery};
@@ -125,8 +124,7 @@ pub(crate) async fn run(server: AdminServer, state: AdminState, extras: Extras) 
         routes = routes
             .merge(between_nodes(Arc::clone(&host.reloader.fleet), Arc::<CloudHost>::clone(host)));
     }
-    let guard = Extension(Arc::clone(server.guard()));
-    server.run(routes.layer(guard).layer(Extension(extras))).await;
+    server.run(routes.layer(Extension(extras))).await;
 }
 
 fn router(state: AdminState) -> Router {
@@ -146,7 +144,6 @@ fn router(state: AdminState) -> Router {
 
 async fn readyz(
     State(state): State<AdminState>,
-    Extension(guard): Extension<Arc<Guard>>,
     Extension(extras): Extension<Extras>,
     Query(query): Query<ReadyQuery>,
 ) -> impl IntoResponse {
@@ -162,7 +159,7 @@ async fn readyz(
         None => {
             let failing =
                 extras.sinks.warnings().chain(extras.sources.iter().flat_map(|it| it.warnings()));
-            let warnings = guard.warning().map(str::to_owned).into_iter().chain(failing).chain(
+            let warnings = failing.chain(
                 host.into_iter().flat_map(|it| it.reloader.fleet.warnings(&(state.expiries)())),
             );
             let warnings: String =
@@ -202,9 +199,7 @@ fn own_status(state: &AdminState, extras: &Extras) -> Option<fleet::Status> {
         .problem(instant())
         .map(|it| Alarm::new("storage", it.to_string()));
     let failing = extras.sinks.warnings().chain(extras.sources.iter().flat_map(|it| it.warnings()));
-    let warnings = failing
-        .chain(reloader.guard.warning().map(str::to_owned))
-        .map(|it| Alarm::new("warning", it));
+    let warnings = failing.map(|it| Alarm::new("warning", it));
     Some(reloader.fleet.status(&(state.expiries)(), warnings.chain(lake).collect()))
 }
 

@@ -21,6 +21,7 @@ use verge_mesh_proto::{MeshConfig, MeshCore, Restored};
 use verge_model::NodeId;
 use verge_runtime::clock::{Clock, wall};
 use verge_runtime::descriptors;
+use verge_runtime::private::Readers;
 use verge_service::admin::remote::Remote;
 use verge_service::admin::server::AdminServer;
 use verge_service::fleet::Managed;
@@ -119,6 +120,7 @@ impl App {
         };
         let store =
             RocksStore::open(&store_config, &node_id, rand::random()).map_err(|e| e.to_string())?;
+        Readers::Owner.restrict(&config.node.data_dir);
         let restored = Restored::load(&store).map_err(|e| e.to_string())?;
 
         let links_config = links_config(&config, &node_id)?;

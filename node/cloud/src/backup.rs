@@ -110,9 +110,14 @@ struct Place<'a> {
 
 impl<'a> Place<'a> {
     fn open(url: &'a str) -> Result<Self, CopyError> {
-        let unreachable =
-            |detail: String| CopyError::Url { url: url.to_owned(), detail: one_line(&detail) };
+        let unreachable = |detail: String| CopyError::Url {
+            url: verge_config::secrets::shown_url(url),
+            detail: one_line(&detail),
+        };
         let parsed = Url::parse(url).map_err(|error| unreachable(error.to_string()))?;
+        if parsed.password().is_some() {
+            return Err(unreachable("give the bucket's key in AWS_SECRET_ACCESS_KEY".to_owned()));
+        }
         let (scheme, prefix) =
             ObjectStoreScheme::parse(&parsed).map_err(|error| unreachable(error.to_string()))?;
         if scheme == ObjectStoreScheme::Local {

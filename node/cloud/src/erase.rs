@@ -13,24 +13,28 @@ use crate::cli::default_lake;
 /// Remove one vehicle from every table of a lake, with its dead letters and old files
 ///
 /// Works beside a running verge-cloud. Prints a line for each table, and when the vehicle's bytes
-/// are gone. A row is the vehicle's if its column client_id or clientid says so. A row without
-/// such a column is the vehicle's if it has the ClientId as a value or a topic level.
+/// are gone. A row is the vehicle's if its username says so, or else its ClientId. A row without
+/// either is the vehicle's if it has the name as a value or a topic level. Older rows that arrive
+/// later stay out.
 #[derive(Debug, clap::Parser)]
 #[command(name = "erase")]
 pub struct EraseArgs {
-    /// The vehicle's ClientId
-    #[arg(long, value_name = "ID", allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
-    client_id: String,
+    /// The vehicle's authenticated name, or its ClientId if it has none
+    #[arg(long, visible_alias = "client-id", allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
+    name: String,
+    /// The user name that the vehicle shares with others; --name is then its ClientId
+    #[arg(long, value_name = "USER")]
+    shared_login: Option<String>,
     /// Directory of the tables, or s3://bucket/prefix
     #[arg(long, value_name = "DIR")]
     lake: Option<String>,
-    /// The vehicle's realm, if several have this ClientId; '' for none
+    /// The vehicle's realm, if several have this name; '' for none
     #[arg(long, value_name = "NAME")]
     realm: Option<String>,
     /// A column of rules' rows that says which vehicle a row is about; repeatable
     #[arg(long, value_name = "NAME")]
     column: Vec<String>,
-    /// Also erase the rows of others that have the ClientId as a value or a topic level
+    /// Also erase the rows of others that have the name as a value or a topic level
     #[arg(long)]
     mentions: bool,
     /// Leave old files and log entries to upkeep, for time travel and streaming readers
@@ -53,7 +57,8 @@ impl EraseArgs {
         };
         let lake: Lake = lake.parse().map_err(Failure::setup)?;
         let subject = Subject {
-            client_id: self.client_id,
+            name: self.name,
+            shared_login: self.shared_login,
             realm: self.realm,
             columns: self.column,
             with_mentions: self.mentions,
@@ -84,7 +89,7 @@ fn report(outcomes: &[Outcome], extent: Extent) -> String {
                 gone = gone.map(|it| it.max(erased.gone));
                 summary(erased, extent)
             }
-            Ok(None) => "not a table of verge-cloud, left alone".to_owned(),
+            Ok(None) => "not a table of verge-cloud, neither checked nor changed".to_owned(),
             Err(error) => {
                 gone = None;
                 format!("failed: {error}")
@@ -92,28 +97,44 @@ fn report(outcomes: &[Outcome], extent: Extent) -> String {
         };
         let _ = writeln!(text, "{}: {said}", table.escape_debug());
     }
+    let has_others = outcomes.iter().any(|outcome| matches!(outcome.erased, Ok(None)));
+    let place = if has_others { "the tables of verge-cloud" } else { "the lake" };
+    let counts =
+        outcomes.iter().filter_map(|outcome| Some(outcome.erased.as_ref().ok()?.as_ref()?.unnamed));
+    let limit = match counts.sum::<u64>() {
+        0 => String::new(),
+        count => format!(
+            " {count} other rows of rules have no username, so only ClientIds and values could tell that they are not its own."
+        ),
+    };
     let _ = match gone {
         _ if extent == Extent::Count => writeln!(text, "Nothing was changed."),
         None => Ok(()),
-        Some(Gone::Now) => writeln!(text, "Its bytes are gone from the lake now."),
+        Some(Gone::Now) => writeln!(text, "Its bytes are gone from {place} now.{limit}"),
         Some(Gone::By(time)) => {
             let time =
                 humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(time.0));
-            writeln!(text, "Its bytes are gone from the lake by {time}, if verge-cloud runs.")
+            writeln!(text, "Its bytes are gone from {place} by {time}, if verge-cloud runs.{limit}")
         }
         Some(Gone::Never) => writeln!(
             text,
-            "Some of its bytes stay: a table's properties forbid trimming its log, or its directory \
-             has Parquet files that never were the table's."
+            "Some of its bytes may stay: in rows of a shared ClientId, or since a table's properties forbid trimming its log, or its directory \
+             has files with its name that never were the table's."
         ),
     };
     text
 }
 
 fn summary(erased: &Erased, extent: Extent) -> String {
-    let Erased { rows, mentions, old_files, .. } = erased;
+    let Erased { rows, mentions, shared, old_files, .. } = erased;
     let verb = if extent == Extent::Count { "found" } else { "erased" };
     let mut text = format!("{rows} rows {verb}, {old_files} old files had some");
+    if *shared > 0 {
+        let _ = write!(
+            text,
+            "; {shared} rows without a username have a ClientId that it shares with others, and stay"
+        );
+    }
     if *mentions > 0 {
         let _ = write!(text, "; {mentions} rows of others name it, and stay without --mentions");
     }

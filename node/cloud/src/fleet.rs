@@ -43,7 +43,7 @@ pub fn problems(config: &Config) -> Vec<String> {
     if lines.is_empty() {
         let identity = config.mesh.is_on().then(|| identity_anew(&config.mesh, &config.node.id));
         lines.extend(identity.and_then(Result::err).map(|it| it.to_string()));
-        lines.extend(Rules::load(&config.admin).err());
+        lines.extend(Rules::load(config).err());
     }
     lines.extend(level(config).err().map(|it| it.to_string()));
     lines
@@ -70,7 +70,7 @@ impl Host for CloudHost {
                     .map(|it| self.reloader.links.renew(it))
                     .transpose()?
             }
-            "admin" => self.reloader.guard.reload_certificate(&config.admin.access)?,
+            "admin" => self.reloader.guard.reload_files(&config)?,
             _ => {}
         }
         Ok(())

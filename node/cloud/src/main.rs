@@ -27,6 +27,7 @@ use verge_lake::log;
 use verge_lake::query::{QueryError, query};
 use verge_model::feature::MissingFeature;
 use verge_runtime::command::{Failure, environment};
+use verge_runtime::private::Readers;
 use verge_service::fleet::{Managed, TokenArgs, report_problems};
 use verge_service::telemetry;
 use verge_service::version::{matches, parsed, with_args};
@@ -63,6 +64,7 @@ fn command() -> clap::Command {
 }
 
 fn main() -> ExitCode {
+    Readers::Group.for_new_files();
     if let Some(code) = verge_cloud::admin::run_query_worker_if_asked() {
         return code;
     }
@@ -81,7 +83,10 @@ fn perform(chosen: Command, more: &clap::ArgMatches) -> Result<(), Failure> {
         Command::Query(args) => on_large_stack(move || ask(&args)),
         Command::Check(args) => check(args, parsed(more)),
         Command::Manual(manual) => manual.run(command()),
-        Command::Backup(command) => back_up(&command),
+        Command::Backup(command) => {
+            Readers::Owner.for_new_files();
+            back_up(&command)
+        }
     }
 }
 

@@ -22,7 +22,7 @@ fn without_refused(grants: &Grants, from: NodeKey, batch: Batch) -> Option<Bytes
     let mut rows = decode_rows(&raw, batch.first, batch.last).ok()?;
     let count = rows.len();
     rows.retain(|(_, row)| {
-        grants.has_topic(from, &row.topic)
+        grants.accepts(from, Some(&row.client_id), &row.topic)
             || !grants.refuses(
                 from,
                 Violation::Message,

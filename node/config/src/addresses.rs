@@ -97,6 +97,8 @@ pub struct AdminAccess {
     pub key: Option<PathBuf>,
     /// Further names that requests on loopback may have as their `Host`.
     pub hosts: Vec<String>,
+    /// Whether callers on loopback need no key while none is configured.
+    pub trust_loopback: bool,
     /// Keys for programs.
     pub api_keys: Vec<ApiKeySection>,
     /// The passwords of `operators`.
@@ -139,6 +141,7 @@ struct WrittenAdmin {
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
     hosts: Vec<String>,
+    trust_loopback: bool,
     api_keys: Vec<ApiKeySection>,
     users_file: Option<PathBuf>,
     operators: Vec<OperatorSection>,
@@ -208,6 +211,7 @@ impl From<WrittenAdmin> for AdminSection {
             cert: admin.cert,
             key: admin.key,
             hosts: admin.hosts,
+            trust_loopback: admin.trust_loopback,
             api_keys: admin.api_keys,
             users_file: admin.users_file,
             operators: admin.operators,
@@ -235,6 +239,7 @@ impl From<AdminSection> for WrittenAdmin {
             cert: access.cert,
             key: access.key,
             hosts: access.hosts,
+            trust_loopback: access.trust_loopback,
             api_keys: access.api_keys,
             users_file: access.users_file,
             operators: access.operators,

@@ -11,14 +11,11 @@ use super::security::{BackendKind, backend_keys};
 use crate::configuration::Configuration;
 pub use crate::released::explain;
 
-/// What is printed in place of a value that may be a secret.
-const HIDDEN: &str = "(hidden)";
-
 impl Configuration {
     /// The whole configuration as text: valid TOML, with a comment on each line.
     #[must_use]
     pub fn explain(&self) -> String {
-        let tree = self.tree();
+        let tree = self.shown_tree();
         let mut out = summary(&self.config);
         let mut open = String::new();
         // The keys of a list's entries are not in the tree.
@@ -55,14 +52,18 @@ impl Configuration {
         }
         out
     }
-}
 
-impl Configuration {
+    fn shown_tree(&self) -> Value {
+        let mut tree = self.tree();
+        crate::secrets::conceal("", &mut tree);
+        tree
+    }
+
     /// Comment lines for the keys whose values are not those of the role's profile.
     #[must_use]
     pub fn explain_differences(&self) -> String {
         let defaults = crate::Loader::new().resolve(self.node.role);
-        let (tree, mut out) = (self.tree(), String::new());
+        let (tree, mut out) = (self.shown_tree(), String::new());
         let mut keys = defaults.map(|it| it.differences(self)).unwrap_or_default();
         keys.retain(|key| self.sources.contains_key(key));
         for key in keys {
@@ -93,7 +94,6 @@ fn applies(list: &str, entry: &Value, field: &str) -> bool {
             .all(|(_, _, kinds, ..)| kinds.is_empty() || kinds.iter().any(is_of_type))
 }
 
-/// A value in TOML. Headers without placeholders may be credentials, and are hidden.
 fn toml_of(field: &str, value: &Value) -> String {
     if let (Some(items), "actions") = (value.as_array(), field) {
         return format!(
@@ -102,15 +102,8 @@ fn toml_of(field: &str, value: &Value) -> String {
         );
     }
     let Some(table) = value.as_object() else { return value.to_string() };
-    let entry = |(name, text): (&String, &Value)| {
-        let is_hidden = field == "headers"
-            && !name.eq_ignore_ascii_case("content-type")
-            && !text.as_str().is_some_and(|text| text.contains("${"))
-            || field == "options"
-                && ["password", "secret", "key.pem"].iter().any(|it| name.contains(it));
-        let shown = if is_hidden { Value::from(HIDDEN) } else { text.clone() };
-        format!("{} = {shown}", Value::from(name.as_str()))
-    };
+    let entry =
+        |(name, text): (&String, &Value)| format!("{} = {text}", Value::from(name.as_str()));
     format!("{{ {} }}", table.iter().map(entry).collect::<Vec<_>>().join(", "))
 }
 

@@ -87,6 +87,12 @@ pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
     let needs_certificate = |it: &ListenerSection| {
         it.url.0.scheme.has_tls() && asks(it, config) == ClientCertificate::Required
     };
+    let has_tls = |listener: &ListenerSection| listener.url.0.scheme.has_tls();
+    let exposes_passwords = |listener: &ListenerSection| {
+        config.checks_passwords()
+            && has_tls(listener)
+            && (files.listener.is_some() || config.listeners.iter().all(has_tls))
+    };
     match (files.listener_in(config), &files.listener) {
         (None, Some(url)) => wrong(format!("files.listener = {url:?}: no listener has this URL")),
         (None, None) => wrong(
@@ -98,6 +104,9 @@ pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
         (Some(it), _) if needs_certificate(it) && !files.tls => {
             wrong("files.listen: its listener requires client certificates, so set files.tls")
         }
+        (Some(listener), _) if !files.tls && exposes_passwords(listener) => wrong(
+            "files.listen: clients would send their MQTT passwords without TLS, so set files.tls",
+        ),
         (Some(_), _) if files.tls && (config.tls.cert.is_none() || config.tls.key.is_none()) => {
             wrong("files.tls requires tls.cert and tls.key")
         }

@@ -30,6 +30,7 @@ mod radios;
 #[cfg(test)]
 mod reference;
 mod released;
+pub mod secrets;
 pub mod sections;
 pub mod security;
 mod subscribers;

@@ -163,3 +163,13 @@ pub enum ClientCertificate {
     /// Without one there is no connection.
     Required,
 }
+
+impl ListenerSection {
+    /// Whether its handshake asks clients for a certificate.
+    #[must_use]
+    pub fn asks_for_certificates(&self, tls: &TlsSection) -> bool {
+        use verge_model::wire::Scheme::{Quic, Tls, Wss};
+        matches!(self.url.0.scheme, Tls | Wss | Quic)
+            && self.client_certificate.unwrap_or(tls.client_certificate) != ClientCertificate::None
+    }
+}

@@ -232,7 +232,7 @@ fn checked(setting: Setting, defaults: &Value) -> Result<Setting, ConfigError> {
     let Some(kind) = at(defaults, &key).and(kind(&key)) else {
         return Err(unknown(place, key, keys(defaults)));
     };
-    let written = display(&value);
+    let written = display(&key, &value);
     let is_list = matches!(kind, Kind::List(_) | Kind::Tables);
     let value = match value.as_str() {
         Some(text) if is_list && place_is_text(&place) => list_of_text(text, kind),
@@ -259,6 +259,15 @@ fn place_is_text(place: &Source) -> bool {
     match place {
         Source::Env(_) | Source::Set => true,
         Source::File(_) | Source::Flag(_) => [ENROLMENT, MESH].contains(place),
+    }
+}
+
+/// The value of `key` that `text` stands for in `--set` and in the mesh's configuration.
+#[must_use]
+pub fn value_of_text(key: &str, text: &str) -> Value {
+    match kind(key) {
+        Some(kind @ (Kind::List(_) | Kind::Tables)) => list_of_text(text, kind),
+        _ => text.into(),
     }
 }
 
@@ -327,7 +336,9 @@ pub(crate) fn at_mut<'a>(tree: &'a mut Value, key: &str) -> &'a mut Value {
 }
 
 /// How a value is quoted in errors and explanations.
-pub(crate) fn display(value: &Value) -> String {
+pub(crate) fn display(key: &str, value: &Value) -> String {
+    let mut value = value.clone();
+    crate::secrets::conceal(key, &mut value);
     if value.is_null() { "not set".to_owned() } else { value.to_string() }
 }
 

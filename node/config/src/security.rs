@@ -18,6 +18,7 @@ use verge_model::NodeId;
 pub(crate) use self::check::check;
 pub(crate) use self::keys::{BACKEND_LISTS, backend_keys};
 use super::text::{Span, Text};
+use crate::sections::{Anonymous, ClientCertificate, Config, ListenerSection};
 
 /// `[authz]`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -262,6 +263,32 @@ pub struct OperatorSection {
     pub name: String,
     /// What it may do.
     pub role: AdminRole,
+}
+
+impl Config {
+    /// Whether any authentication or permission is configured, so that not every local client may do everything.
+    #[must_use]
+    pub fn restricts_clients(&self) -> bool {
+        let Self { auth, authz, tls, listeners, .. } = self;
+        let restricts = |listener: &ListenerSection| {
+            listener.allow_anonymous.unwrap_or(auth.allow_anonymous) == Anonymous::Never
+                || listener.acl_file.is_some()
+                || listener.mountpoint.is_some()
+        };
+        auth.users_file.is_some()
+            || !auth.chain.is_empty()
+            || authz.acl_file.is_some()
+            || !authz.sources.is_empty()
+            || authz.no_match == Some(Permission::Deny)
+            || tls.client_certificate != ClientCertificate::None
+            || listeners.iter().any(restricts)
+    }
+
+    /// Whether clients can log in with a password or a token.
+    pub(crate) fn checks_passwords(&self) -> bool {
+        self.auth.users_file.is_some()
+            || self.auth.chain.iter().any(|link| link.kind != BackendKind::Certificate)
+    }
 }
 
 impl BackendSection {

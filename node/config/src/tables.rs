@@ -14,7 +14,7 @@ use super::sections::{
     AutoSubscribeSection, CertificateSection, ListenerSection, RewriteSection, SessionRuleSection,
     ShareGroupSection, TopicSection,
 };
-use super::security::{ApiKeySection, BACKEND_LISTS, BackendSection, OperatorSection};
+use super::security::{ApiKeySection, BackendSection, OperatorSection};
 use super::{added, keys, terminals, typed};
 
 /// The entries of `list` in the form that their type reads.
@@ -32,7 +32,7 @@ fn checked_entry(
     let refused = |field: &str, value: &Value, detail: String| ConfigError::Value {
         place: place.clone(),
         key: format!("{list}[{index}]{field}"),
-        value: display(value),
+        value: display(field, value),
         detail,
     };
     // A listener may be written as its URL alone.
@@ -43,7 +43,10 @@ fn checked_entry(
     }
     let Some(written) = entry.as_object() else {
         return complete(list, entry.clone()).map_err(|_| {
-            refused("", &entry, format!("expected a table: write [[{list}]] before each entry"))
+            // A piece of a list that is not TOML may hold a secret.
+            let is_piece = entry.as_str().is_some_and(|text| text.contains('='));
+            let shown = if is_piece { json!("…") } else { entry };
+            refused("", &shown, format!("expected a table: write [[{list}]] before each entry"))
         });
     };
     let mut fields = Map::new();
@@ -68,15 +71,7 @@ fn checked_entry(
     let required = sample(list);
     let mut required = required.as_object().into_iter().flat_map(Map::keys);
     if let Some(name) = required.find(|name| !fields.contains_key(name.as_str())) {
-        // The entry of a back end may hold a secret, and is not repeated.
-        let shown = if BACKEND_LISTS.contains(&list)
-            || written.contains_key("url") && list != "listeners"
-        {
-            json!("…")
-        } else {
-            entry
-        };
-        return Err(refused("", &shown, format!("missing key '{name}'")));
+        return Err(refused("", &entry, format!("missing key '{name}'")));
     }
     Ok(Value::Object(fields))
 }

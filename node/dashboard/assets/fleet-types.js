@@ -90,6 +90,7 @@
  * @typedef {object} NodeGrant
  * @property {string} node_id
  * @property {Grant} grant
+ * @property {boolean} has_permits
  * @property {string[]} draining
  * @property {string[]} draining_areas
  * @property {string[]} draining_regions

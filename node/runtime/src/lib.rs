@@ -7,6 +7,7 @@ pub mod files;
 #[doc(hidden)]
 pub mod idle;
 pub mod memory;
+pub mod private;
 pub mod stall;
 pub mod supervise;
 pub mod systemd;

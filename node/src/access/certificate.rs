@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use verge_access::mark::{Mark, Stamp};
 use verge_access::{Certificate, Credential, Login};
 use verge_config::security::CertificateField;
-use verge_mesh::revocation::{Path, Refusal};
+use verge_mesh::revocation::{Issued, Path, Refusal};
 use verge_runtime::clock::now_secs;
 use verge_service::access::ocsp::Watched;
 use x509_parser::der_parser::oid;
@@ -17,6 +18,7 @@ use x509_parser::oid_registry::{
 };
 
 use super::Access;
+use crate::tls::clients::Clients;
 use crate::tls::common_name;
 use crate::tls::live::Live;
 
@@ -27,8 +29,17 @@ const OID_UID: Oid<'static> = oid!(0.9.2342.19200300.100.1.1);
 #[derive(Debug, Clone)]
 pub struct PeerCertificate {
     facts: Certificate,
-    /// Absent behind a proxy, which passes on the common name only.
-    verified: Option<(CertificateDer<'static>, Arc<Standing>)>,
+    proof: Proof,
+}
+
+#[derive(Debug, Clone)]
+enum Proof {
+    /// The chain that the client presented, leaf first.
+    Handshake(Arc<[CertificateDer<'static>]>, Arc<Standing>),
+    /// A proxy passes on the common name only.
+    Proxy,
+    /// An operator asks what would happen to it.
+    Presumed,
 }
 
 /// What an open connection keeps of its certificate, to be checked again after each change.
@@ -72,7 +83,7 @@ impl Access {
             fingerprint: ring::digest::digest(&ring::digest::SHA256, leaf).as_ref().try_into().ok(),
         };
         let standing = Arc::new(Standing { path, live: Arc::clone(live), _ocsp: watched });
-        Ok(Some(PeerCertificate { facts, verified: Some((leaf.clone(), standing)) }))
+        Ok(Some(PeerCertificate { facts, proof: Proof::Handshake(chain.into(), standing) }))
     }
 }
 
@@ -82,8 +93,42 @@ impl PeerCertificate {
     pub fn named(common_name: Arc<str>) -> Self {
         Self {
             facts: Certificate { common_name: Some(common_name), ..Certificate::default() },
-            verified: None,
+            proof: Proof::Proxy,
         }
+    }
+
+    /// The same, of whichever authority a link asks for.
+    pub(crate) fn presumed(common_name: &str) -> Self {
+        Self { proof: Proof::Presumed, ..Self::named(common_name.into()) }
+    }
+
+    /// Whether its chain leads to one of these authorities.
+    pub(super) fn is_issued_by(&self, authorities: &Clients) -> bool {
+        match &self.proof {
+            Proof::Handshake(chain, standing) => {
+                // An intermediate may be in `tls.client_ca`, and not in the chain.
+                let trusted = standing.live.revocation();
+                let is_above = |der: &&CertificateDer<'_>| {
+                    let key = x509_parser::parse_x509_certificate(der)
+                        .ok()
+                        .map(|(_, ca)| ca.tbs_certificate.subject_pki.raw);
+                    standing
+                        .path
+                        .certificates()
+                        .iter()
+                        .any(|issued| Some(&*issued.issuer_key) == key)
+                };
+                let above = trusted.iter().flat_map(|check| check.authorities()).filter(is_above);
+                let intermediates = Vec::from_iter(chain[1..].iter().chain(above).cloned());
+                authorities.verify(&chain[0], &intermediates, UnixTime::now()).is_ok()
+            }
+            Proof::Proxy => false,
+            Proof::Presumed => true,
+        }
+    }
+
+    fn leaf(&self) -> Option<&CertificateDer<'static>> {
+        if let Proof::Handshake(chain, _) = &self.proof { chain.first() } else { None }
     }
 
     /// The subject's common name, if it has exactly one.
@@ -94,7 +139,7 @@ impl PeerCertificate {
 
     pub(super) fn add_to(&self, login: &mut Login) {
         login.certificate = Some(self.facts.clone());
-        if let Some((_, standing)) = &self.verified {
+        if let Proof::Handshake(_, standing) = &self.proof {
             // A certificate is valid throughout the second of its `notAfter`.
             let end = u64::try_from(standing.path.not_after()).unwrap_or(0).saturating_add(1);
             login.expire_by(end.saturating_mul(1_000));
@@ -104,15 +149,12 @@ impl PeerCertificate {
 
     /// The certificate in base64, as EMQX fills `${cert_pem}`.
     pub(super) fn base64(&self) -> Option<String> {
-        self.verified.as_ref().map(|(der, _)| BASE64.encode(der))
+        self.leaf().map(|der| BASE64.encode(der))
     }
 
     /// A name in the certificate. An attribute of the subject must occur exactly once.
     pub(super) fn field(&self, field: CertificateField) -> Option<String> {
-        let parsed = self
-            .verified
-            .as_ref()
-            .and_then(|(der, _)| x509_parser::parse_x509_certificate(der).ok());
+        let parsed = self.leaf().and_then(|der| x509_parser::parse_x509_certificate(der).ok());
         let parsed = parsed.map(|(_, cert)| cert);
         let attribute = |oid: &Oid<'_>| {
             let mut all = parsed.as_ref()?.subject().iter_by_oid(oid);
@@ -131,6 +173,9 @@ impl PeerCertificate {
             })
         };
         let name = match field {
+            _ if matches!(self.proof, Proof::Presumed) => {
+                self.facts.common_name.as_deref().map(str::to_owned)
+            }
             CertificateField::Cn => self.facts.common_name.as_deref().map(str::to_owned),
             CertificateField::Subject => self.facts.subject.clone(),
             CertificateField::O => attribute(&OID_X509_ORGANIZATION_NAME),
@@ -148,5 +193,13 @@ impl PeerCertificate {
 impl Credential for Standing {
     fn withdrawn(&self) -> Option<&'static str> {
         self.live.revocation()?.check(&self.path, now_secs()).err().map(Refusal::as_str)
+    }
+
+    fn marks(&self) -> Vec<Mark> {
+        let mark = |issued: &Issued| Mark::Certificate {
+            issuer: Stamp::of(&[&issued.issuer_name]),
+            serial: issued.serial.clone(),
+        };
+        self.path.certificates().iter().map(mark).collect()
     }
 }

@@ -201,6 +201,9 @@ impl Access {
             {
                 Err((ReasonCode::ServerUnavailable, FetchError::CutOff.to_string()))
             }
+            Ok(_) if state.links_of(&attempt.access).any(|link| link.disowns(attempt)) => {
+                Err((ReasonCode::NotAuthorized, "the certificate is of another CA".to_owned()))
+            }
             result => result,
         });
         if let Err((_, cause)) = &result {
@@ -220,6 +223,48 @@ impl Access {
             Err(refusal) => (Err(refusal), transport),
         };
         Verdict { principal, link: link.map(|link| link.section.name().to_owned()), login }
+    }
+}
+
+impl Access {
+    /// What the chain would make of a client that proves `name`, for each link that could allow it: first those
+    /// that have its password, then those for certificates, then back ends.
+    pub(crate) fn presume(
+        &self,
+        attempt: &Attempt,
+        name: &str,
+        takes_certificates: bool,
+    ) -> Vec<Verdict> {
+        let state = self.state();
+        let rank = |link: &Link| match link.section.kind {
+            BackendKind::Builtin | BackendKind::PasswordFile | BackendKind::File => {
+                link.has_password_of(name, self).then_some(0)
+            }
+            BackendKind::Certificate => takes_certificates.then_some(1),
+            BackendKind::Jwt
+            | BackendKind::Http
+            | BackendKind::Postgres
+            | BackendKind::Mysql
+            | BackendKind::Redis
+            | BackendKind::Ldap => Some(2),
+        };
+        let mut links =
+            Vec::from_iter(state.links_of(&attempt.access).filter(|link| rank(link).is_some()));
+        links.sort_by_key(|link| rank(link));
+        let verdict = |link: &Link| {
+            let (mut grant, mut transport) = (Grant::default(), attempt.login());
+            if link.section.kind == BackendKind::Builtin {
+                grant.login.change_context(|context| context.name = NameSource::Builtin);
+            } else if link.section.kind == BackendKind::Certificate {
+                PeerCertificate::presumed(name).add_to(&mut transport);
+            }
+            Verdict {
+                principal: Ok(name.into()),
+                link: Some(link.section.name().to_owned()),
+                login: merged(grant, Some(link), transport),
+            }
+        };
+        links.into_iter().map(verdict).collect()
     }
 }
 

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use verge_access::context::NameSource;
-use verge_access::directory::Directory;
-use verge_access::directory::copies::{Leases, Need};
+use verge_access::directory::copies::Need;
 use verge_access::hash::PasswordHash;
-use verge_access::password::name::{self, UserName};
+use verge_access::mark::Mark;
+use verge_access::password::name;
 use verge_access::password::{Authn, cache};
-use verge_access::{Credential, Login, data};
+use verge_access::{Login, data};
 use verge_config::security::{BackendKind, BackendSection, UserIdType};
+use verge_mesh::pem::Setting;
 use verge_runtime::clock::wall;
 use verge_runtime::files::Secret;
 
@@ -20,10 +21,10 @@ use super::cache::Cache;
 use super::grant::{Outcome, login_of, time_of};
 use super::jwt::Jwt;
 use super::passwords::{PasswordFile, PasswordFiles};
-use super::{Access, Attempt};
+use super::{Access, Attempt, PeerCertificate};
+use crate::tls::clients::Clients;
 
 const WRONG_PASSWORD: &str = "the password is wrong";
-const DELETED: &str = "the user was deleted";
 
 pub(super) struct Link {
     pub(super) section: BackendSection,
@@ -33,7 +34,8 @@ pub(super) struct Link {
 }
 
 enum Method {
-    Certificate,
+    /// With the authorities of `ca_file`.
+    Certificate(Option<Clients>),
     File(Arc<PasswordFile>),
     /// With the passwords that were verified lately.
     Builtin(Box<Cache<()>>),
@@ -56,7 +58,12 @@ impl Link {
         let same = earlier.iter().find(|link| link.section == *section);
         let in_entry = |cause| format!("{key}.{cause}");
         let method = match (section.kind, same.map(|link| &link.method)) {
-            (Certificate, _) => Method::Certificate,
+            (Certificate, _) => {
+                let of_file =
+                    |path| Clients::of(Setting { name: "ca_file", path }, None, &mut Vec::new());
+                let authorities = section.ca_file.as_deref().map(of_file).transpose();
+                Method::Certificate(authorities.map_err(|error| in_entry(error.to_string()))?)
+            }
             (Builtin, _) => Method::Builtin(Box::new(Cache::new(section.cache_entries_max))),
             (BackendKind::PasswordFile | File, _) => Method::File(match &section.path {
                 Some(path) => files.open(&format!("{key}.path"), path)?,
@@ -90,6 +97,25 @@ impl Link {
         if let Method::Jwt(jwt) = &self.method { Some(jwt) } else { None }
     }
 
+    /// Whether it names a CA, and the client has a certificate of another.
+    pub(super) fn disowns(&self, attempt: &Attempt) -> bool {
+        let Method::Certificate(Some(ca)) = &self.method else { return false };
+        attempt.certificate.as_ref().is_some_and(|certificate| !certificate.is_issued_by(ca))
+    }
+
+    /// Whether it has a password for this name.
+    pub(super) fn has_password_of(&self, name: &str, access: &Access) -> bool {
+        match &self.method {
+            Method::File(file) => {
+                name::prepare(name).is_some_and(|name| file.authn.stamp_of(name.as_str()).is_some())
+            }
+            Method::Builtin(_) => {
+                access.directory.user(name).is_some_and(|user| user.password.is_some())
+            }
+            Method::Certificate(_) | Method::Jwt(_) | Method::Remote(_) => false,
+        }
+    }
+
     /// `transport` is what is known of the client without any link.
     pub(super) async fn check(
         &self,
@@ -98,13 +124,20 @@ impl Link {
         access: &Access,
     ) -> Outcome {
         let outcome = match &self.method {
-            Method::Certificate => match &attempt.certificate {
-                Some(certificate) => match certificate.field(self.section.field) {
+            Method::Certificate(authorities) => {
+                let is_ours = |certificate: &&PeerCertificate| {
+                    authorities.iter().all(|ca| certificate.is_issued_by(ca))
+                };
+                match attempt
+                    .certificate
+                    .as_ref()
+                    .filter(is_ours)
+                    .and_then(|certificate| certificate.field(self.section.field))
+                {
                     Some(name) => Outcome::allow(Some(&name), Login::default()),
                     None => Outcome::Pass,
-                },
-                None => Outcome::Pass,
-            },
+                }
+            }
             Method::File(file) => of_file(&file.authn, attempt, access).await,
             Method::Builtin(verified) => self.builtin(verified, attempt, access).await,
             Method::Jwt(jwt) => jwt.check(attempt, transport).await,
@@ -132,7 +165,8 @@ impl Link {
         let Some(hash) = access.directory.user(name).and_then(|user| user.password.clone()) else {
             return Outcome::Pass;
         };
-        let password = attempt.password.clone().unwrap_or_default();
+        let (password, mark) =
+            (attempt.password.clone().unwrap_or_default(), Mark::Builtin(hash.stamp()));
         let stored = serde_json::to_vec(&hash).unwrap_or_default();
         let key = verified.key([&stored[..], &password]);
         let is_right = match verified.get(&key, cache::CACHED) {
@@ -143,9 +177,8 @@ impl Link {
         if is_right == Some(true) {
             leases.note_use();
         }
-        let directory = Arc::clone(&access.directory);
-        let user = BuiltinUser { directory, name: name.to_owned(), _leases: leases };
-        let mut login = Login { credentials: vec![Arc::new(user)], ..Login::default() };
+        let mut login =
+            Login { credentials: vec![Arc::new(mark), Arc::new(leases)], ..Login::default() };
         login.change_context(|context| context.name = NameSource::Builtin);
         by_password(is_right, name, login)
     }
@@ -153,16 +186,16 @@ impl Link {
 
 async fn of_file(authn: &Arc<Authn>, attempt: &Attempt, access: &Access) -> Outcome {
     let name = attempt.username.as_deref().and_then(name::prepare);
-    let Some(name) = name.filter(|name| authn.has_user(name.as_str())) else {
+    let stamp = name.as_ref().and_then(|name| authn.stamp_of(name.as_str()));
+    let Some((name, stamp)) = name.zip(stamp) else {
         return Outcome::Pass;
     };
     let password = attempt.password.as_deref().unwrap_or_default();
     let is_right = access.hashing.check(authn, &name, password).await;
-    let user = FileUser(Arc::clone(authn), name.clone());
     by_password(
         is_right,
         name.as_str(),
-        Login { credentials: vec![Arc::new(user)], ..Login::default() },
+        Login { credentials: vec![Arc::new(Mark::File(stamp))], ..Login::default() },
     )
 }
 
@@ -281,29 +314,4 @@ async fn of_rows(
     let password = password.to_vec();
     let is_right = access.hashing.run(move || hash.verify(&password)).await;
     by_password(is_right, &name, login)
-}
-
-#[derive(Debug)]
-struct FileUser(Arc<Authn>, UserName);
-
-impl Credential for FileUser {
-    fn withdrawn(&self) -> Option<&'static str> {
-        (!self.0.has_user(self.1.as_str())).then_some(DELETED)
-    }
-}
-
-#[derive(Debug)]
-struct BuiltinUser {
-    directory: Arc<Directory>,
-    name: String,
-    _leases: Leases,
-}
-
-impl Credential for BuiltinUser {
-    fn withdrawn(&self) -> Option<&'static str> {
-        self.directory
-            .user(&self.name)
-            .is_none_or(|user| user.password.is_none())
-            .then_some(DELETED)
-    }
 }

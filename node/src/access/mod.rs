@@ -12,10 +12,12 @@
 //! | module | purpose |
 //! |---|---|
 //! | `chain`, `link`, `grant`, `jwt` | the authentication chain |
+//! | `trust_roots` | refuses tenants whose certificates open each other's listeners |
 //! | `realms` | the realms that a configuration can give a client |
 //! | `fetch` | users and rules that a leaf gets on demand |
 //! | `sources` | authorisation sources |
 //! | `backend`, `cache` | HTTP, SQL, Redis and LDAP servers |
+//! | `witness` | whether a credential is still valid |
 //! | `certificate`, [`users`] | client certificates; the users file and password checks |
 
 mod backend;
@@ -33,8 +35,10 @@ mod sources;
 mod state;
 #[cfg(test)]
 mod tests;
+mod trust_roots;
 pub mod users;
 mod warnings;
+mod witness;
 
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
@@ -59,7 +63,9 @@ pub(crate) use self::chain::unchecked;
 pub use self::chain::{Attempt, ListenerAccess, Verdict};
 use self::passwords::Hashing;
 pub(crate) use self::realms::Realms;
+pub(crate) use self::sources::slips;
 pub use self::state::State;
+use self::witness::NodeWitness;
 use crate::mailbox::shard::{ShardMail, ShardMailbox};
 
 /// Most threads that wait for HTTP responses and files, or hash passwords.
@@ -71,6 +77,7 @@ pub struct Access {
     state: ArcSwap<State>,
     directory: Arc<Directory>,
     denials: Arc<Denials>,
+    witness: Arc<NodeWitness>,
     hashing: Hashing,
     fetcher: fetch::Fetcher,
     ocsp: Option<Arc<Ocsp>>,
@@ -78,6 +85,7 @@ pub struct Access {
     shards: OnceLock<Arc<[ShardMailbox]>>,
     /// Held while a policy is built and sent, so that the shards get the newest one last.
     publishing: Mutex<()>,
+    published: tokio::sync::watch::Sender<()>,
 }
 
 /// The runtime of [`Access`]. Dropping it abandons running requests without waiting for them.
@@ -120,18 +128,21 @@ impl Access {
         clock: Clock,
     ) -> Result<Arc<Self>, String> {
         let state = State::load(config, None)?;
-        state.apply_files();
+        let witness = Arc::<NodeWitness>::default();
+        witness.set_password_files(state.apply_files());
         let this = Arc::new_cyclic(|this| Self {
             this: this.clone(),
             state: ArcSwap::from_pointee(state),
             directory: Arc::default(),
             denials: Arc::default(),
+            witness,
             hashing: Hashing::new(clock),
             fetcher: fetch::Fetcher::default(),
             ocsp: Ocsp::for_clients(&config.revocation),
             runtime: runtime.handle().clone(),
             shards: OnceLock::new(),
             publishing: Mutex::new(()),
+            published: <_>::default(),
         });
         Ok(this)
     }
@@ -155,7 +166,7 @@ impl Access {
 
     /// Puts a prepared configuration into effect.
     pub fn commit(self: &Arc<Self>, state: State) {
-        state.apply_files();
+        self.witness.set_password_files(state.apply_files());
         self.state.store(Arc::new(state));
         self.watch_files();
         self.publish();
@@ -170,13 +181,24 @@ impl Access {
         for shard in self.shards.get().into_iter().flat_map(|shards| shards.iter()) {
             shard.put(ShardMail(Mail::Policy(Arc::clone(&policy))));
         }
+        self.published.send_replace(());
+    }
+
+    /// Tells of each new policy, and so of each change of a setting, a file or the configuration.
+    pub(crate) fn changes(&self) -> tokio::sync::watch::Receiver<()> {
+        self.published.subscribe()
     }
 
     /// The current policy.
     #[must_use]
     pub fn policy(&self) -> Policy {
         let (directory, denials) = (Arc::clone(&self.directory), Arc::clone(&self.denials));
-        Policy { directory, denials, ..self.state.load().policy() }
+        let witness = Some(Arc::clone(&self.witness) as _);
+        Policy { directory, witness, denials, ..self.state.load().policy() }
+    }
+
+    pub(crate) fn witness(&self) -> &NodeWitness {
+        &self.witness
     }
 
     /// The built-in database.

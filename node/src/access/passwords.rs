@@ -55,10 +55,11 @@ impl PasswordFiles {
         Ok(file)
     }
 
-    pub(super) fn apply(&self) {
+    pub(super) fn apply(&self) -> Vec<Arc<Authn>> {
         for (authn, users) in self.unapplied.lock().drain(..) {
             authn.replace(users);
         }
+        self.open.values().map(|file| Arc::clone(&file.authn)).collect()
     }
 
     /// Reads the files that have changed. True if any of them now applies.

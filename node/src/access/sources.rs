@@ -104,6 +104,14 @@ impl Sources {
         self.0.iter().map(of).collect()
     }
 
+    /// A line for each file with a rule that can match no client as it was meant to.
+    pub(super) fn slips(&self) -> impl Iterator<Item = String> {
+        self.0.iter().filter_map(|source| {
+            let Source::File { reader, watch, rules } = source else { return None };
+            Some(format!("{} = {:?}: {}", reader.key, watch.path(), rules.load().slip()?))
+        })
+    }
+
     pub(super) fn has_files(&self) -> bool {
         self.0.iter().any(|source| matches!(source, Source::File { .. }))
     }
@@ -212,6 +220,11 @@ impl Source {
         };
         Ok(Self::Remote { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), backend })
     }
+}
+
+/// [`Sources::slips`] of a configuration; none if its sources cannot be loaded.
+pub(crate) fn slips(config: &Config) -> Vec<String> {
+    Sources::load(config, false, None).map(|sources| sources.slips().collect()).unwrap_or_default()
 }
 
 /// The placeholders that describe one request.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use verge_access::flapping::Flapping;
+use verge_access::password::Authn;
 use verge_access::{Permission, Policy};
 use verge_config::Config;
 use verge_config::sections::{AuthSection, ClientCertificate};
@@ -48,9 +49,15 @@ impl State {
             let files = (&mut password_files, config.node.data_dir.as_path());
             links.push(Link::load(&key, section, earlier, users.as_ref(), files)?);
         }
+        super::trust_roots::check(config).map_err(|fault| fault.to_string())?;
         let has_certificates = config.tls.client_certificate != ClientCertificate::None
             || config.listeners.iter().any(|listener| listener.proxy_protocol);
-        let trusts_claimed_names = links.is_empty() && users.is_none() && !has_certificates;
+        let verifies_nobody = links.is_empty() && users.is_none() && !has_certificates;
+        // A name that anybody may claim must not earn a permission.
+        let has_sources = config.authz.acl_file.is_some()
+            || !config.authz.sources.is_empty()
+            || config.listeners.iter().any(|listener| listener.acl_file.is_some());
+        let trusts_claimed_names = verifies_nobody && !has_sources;
         let claims_names =
             trusts_claimed_names || config.listeners.iter().any(|it| it.trust_username);
         let mut this = Self {
@@ -66,7 +73,7 @@ impl State {
             disconnects: config.authz.deny_action == DenyAction::Disconnect,
             warnings: Vec::new(),
         };
-        this.warnings = this.find_warnings(config);
+        this.warnings = this.find_warnings(config, verifies_nobody && has_sources);
         this.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         Ok(this)
     }
@@ -89,6 +96,11 @@ impl State {
         self.links.iter().any(|link| link.section.kind == kind)
     }
 
+    /// Whether all links of the chain are of this type.
+    pub(crate) fn has_only(&self, kind: BackendKind) -> bool {
+        self.has_chain() && self.links.iter().all(|link| link.section.kind == kind)
+    }
+
     pub(super) fn policy(&self) -> Policy {
         Policy {
             sources: self.sources.for_policy(),
@@ -100,9 +112,9 @@ impl State {
         }
     }
 
-    /// Puts the password files that [`State::load`] has read into effect.
-    pub(super) fn apply_files(&self) {
-        self.password_files.apply();
+    /// Puts the password files that [`State::load`] has read into effect, and returns them.
+    pub(super) fn apply_files(&self) -> Vec<Arc<Authn>> {
+        self.password_files.apply()
     }
 
     pub(super) fn needs_watching(&self) -> bool {
@@ -134,14 +146,14 @@ impl State {
             .any(|it| !matches!(it.section.kind, Certificate | PasswordFile | File | Builtin))
     }
 
-    /// What is wrong with the key sets just now.
+    /// What is wrong with the key sets and the ACL files just now.
     pub(crate) fn troubles(&self) -> impl Iterator<Item = String> {
         let of =
             |link: &Link| Some(format!("link {}: {}", link.section.name(), link.jwt()?.trouble()?));
-        self.links.iter().filter_map(of)
+        self.links.iter().filter_map(of).chain(self.sources.slips())
     }
 
-    fn find_warnings(&self, config: &Config) -> Vec<String> {
+    fn find_warnings(&self, config: &Config, ignores_names: bool) -> Vec<String> {
         let asks_for_none = config.tls.client_certificate == ClientCertificate::None;
         let all = [
             (
@@ -155,8 +167,8 @@ impl State {
                 "auth.users_file has no effect: add a password_file link to auth.chain",
             ),
             (
-                self.trusts_claimed_names && !self.sources.for_policy().is_empty(),
-                "no authentication is configured, so authorisation trusts any User Name",
+                ignores_names && !config.listeners.iter().all(|listener| listener.trust_username),
+                "no authentication is configured, so permissions take every client for anonymous: configure it, or set trust_username on a listener",
             ),
         ];
         let own = all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned());

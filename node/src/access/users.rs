@@ -6,15 +6,14 @@
 mod salt_secret;
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::Builder;
 
 use parking_lot::Mutex;
 use verge_access::password::{Authn, PasswordCheck, PasswordVerdict};
 use verge_runtime::clock::Clock;
-use verge_runtime::files::{FileWatch, LOOK_EVERY};
 use verge_service::access::users_file;
 pub use verge_service::access::users_file::{UsersFileError, read_users};
 
@@ -36,33 +35,14 @@ struct Job {
 #[derive(Clone)]
 pub struct PasswordThreads {
     jobs: SyncSender<Job>,
-    /// Dropped with the last handle, which ends the thread that looks at the file.
-    _watch: Option<SyncSender<()>>,
 }
 
 impl PasswordThreads {
-    /// Starts them, and a thread that looks whether the file has changed.
-    ///
-    /// # Errors
-    /// The system gives no thread.
-    pub fn spawn(authn: &Arc<Authn>, path: PathBuf, clock: Clock) -> io::Result<Self> {
-        let (watch, ended) = sync_channel::<()>(0);
-        let (file, watched) = (FileWatch::new(&path), Arc::clone(authn));
-        Builder::new().name("users".into()).spawn(move || {
-            while ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
-                if file.has_changed() {
-                    reload("auth.users_file", &path, &watched);
-                }
-            }
-        })?;
-        Ok(Self { _watch: Some(watch), ..Self::unwatched(authn, clock)? })
-    }
-
     /// Starts them for a file that [`Access`](crate::access::Access) watches.
     ///
     /// # Errors
     /// The system gives no thread.
-    pub fn unwatched(authn: &Arc<Authn>, clock: Clock) -> io::Result<Self> {
+    pub fn spawn(authn: &Arc<Authn>, clock: Clock) -> io::Result<Self> {
         let (jobs, waiting) = sync_channel::<Job>(QUEUE_MAX);
         let waiting = Arc::new(Mutex::new(waiting));
         for index in 0..THREADS {
@@ -74,7 +54,7 @@ impl PasswordThreads {
                 }
             })?;
         }
-        Ok(Self { jobs, _watch: None })
+        Ok(Self { jobs })
     }
 
     /// Lets a password be checked; `done` is called on another thread, or at once if too many wait.

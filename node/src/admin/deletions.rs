@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use axum::Extension;
 use axum::extract::{Path, Query as UrlQuery, State};
 use axum::http::StatusCode;
 use serde::Deserialize;
@@ -11,7 +10,6 @@ use verge_broker_core::internal::ToShard;
 use verge_broker_core::shard::api::{Answer, Command, Query, ShardIndex};
 use verge_model::ClientKey;
 use verge_mqtt_proto::{TopicFilter, TopicName};
-use verge_service::admin::guard::{Caller, Standing};
 use verge_service::admin::page::ApiError;
 use verge_storage::StoreRows as _;
 
@@ -42,12 +40,11 @@ pub(super) struct TopicQuery {
     responses((status = OK, body = Outcome)))]
 pub(super) async fn session(
     State(admin): Shared,
-    Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
     UrlQuery(realm): UrlQuery<RealmQuery>,
 ) -> Changed {
     let (shard, client) = resolve(&admin, &name, &realm).await?;
-    run((&admin, &caller), format!("session {client}"), shard, Command::EndSession(client)).await
+    run(&admin, format!("session {client}"), shard, Command::EndSession(client)).await
 }
 
 /// Delete one subscription of a session
@@ -55,7 +52,6 @@ pub(super) async fn session(
     params(SubscriptionQuery, RealmQuery, NodeQuery), responses((status = OK, body = Outcome)))]
 pub(super) async fn subscription(
     State(admin): Shared,
-    Extension(caller): Extension<Caller>,
     UrlQuery(query): UrlQuery<SubscriptionQuery>,
     UrlQuery(realm): UrlQuery<RealmQuery>,
 ) -> Changed {
@@ -63,7 +59,7 @@ pub(super) async fn subscription(
         TopicFilter::parse(&query.filter).map_err(|it| invalid(format!("filter: {it}")))?;
     let (shard, client) = resolve(&admin, &query.client, &realm).await?;
     let what = format!("subscription of {client} to {filter}");
-    run((&admin, &caller), what, shard, Command::Unsubscribe(client, filter)).await
+    run(&admin, what, shard, Command::Unsubscribe(client, filter)).await
 }
 
 /// Delete a retained message at all nodes; its subscribers get an empty message
@@ -71,13 +67,12 @@ pub(super) async fn subscription(
     params(TopicQuery), responses((status = OK, body = Outcome)))]
 pub(super) async fn retained(
     State(admin): Shared,
-    Extension(caller): Extension<Caller>,
     UrlQuery(query): UrlQuery<TopicQuery>,
 ) -> Changed {
     let topic = TopicName::parse(&query.topic).map_err(|it| invalid(format!("topic: {it}")))?;
     let grants = &admin.shared.grants;
     if query.topic.starts_with("$SYS/")
-        || grants.is_enforced() && !grants.may_publish(admin.shared.node, &query.topic)
+        || grants.is_enforced() && !grants.may_publish(admin.shared.node, None, &query.topic)
     {
         return Err(ApiError::new(
             StatusCode::FORBIDDEN,
@@ -85,7 +80,7 @@ pub(super) async fn retained(
         ));
     }
     let what = format!("retained message on {topic}");
-    run((&admin, &caller), what, ShardIndex(0), Command::RemoveRetained(topic)).await
+    run(&admin, what, ShardIndex(0), Command::RemoveRetained(topic)).await
 }
 
 /// The one session of this node that a name stands for, and its shard.
@@ -121,18 +116,7 @@ async fn resolve(
     }
 }
 
-async fn run(
-    (admin, caller): (&Admin, &Caller),
-    what: String,
-    shard: ShardIndex,
-    command: Command,
-) -> Changed {
-    if caller.standing == Standing::Stranger {
-        return Err(ApiError::new(
-            StatusCode::FORBIDDEN,
-            "without admin.api_keys this route answers on loopback only",
-        ));
-    }
+async fn run(admin: &Admin, what: String, shard: ShardIndex, command: Command) -> Changed {
     let (answer, is_found) = tokio::sync::oneshot::channel();
     let mail = ToShard::Command(command.into(), Box::new(|is_found| _ = answer.send(is_found)));
     admin.mailboxes.shards[usize::from(shard.0)].send(mail);

@@ -146,7 +146,7 @@ async fn list(
     Query(scope): Query<WideQuery>,
 ) -> Result<Json<MeshPage<FileAnswer>>, ApiError> {
     let mut page = MeshPage::from(Page::of(admin.own_files()?, page));
-    if scope.is_mesh(&caller)? && !page.items.is_empty() {
+    if scope.is_mesh(&caller) && !page.items.is_empty() {
         let call = Call::new(&Method::GET, format!("/api/v1/files?limit={PAGE_ENTRIES_MAX}"));
         let (others, unanswered) = admin.gather::<MeshPage<FileAnswer>>(&call).await;
         for (node, theirs) in &others {
@@ -170,7 +170,7 @@ async fn show(
     Query(scope): Query<WideQuery>,
 ) -> Result<Json<FileAnswer>, ApiError> {
     let mut file = admin.own_file(admin.manifest(&hash)?.0)?;
-    if scope.is_mesh(&caller)? {
+    if scope.is_mesh(&caller) {
         let call = Call::new(&Method::GET, format!("/api/v1/files/{hash}"));
         let (others, unanswered) = admin.gather::<FileAnswer>(&call).await;
         file.nodes

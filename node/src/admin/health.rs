@@ -49,7 +49,7 @@ impl Admin {
         });
         let stale =
             (self.listeners.stale_lists() > 0).then_some("a revocation list is out of date");
-        let security = self.guard.warning().into_iter().chain(stale).map(str::to_owned);
+        let security = stale.into_iter().map(str::to_owned);
         let access = self.access.state();
         let security = security.chain(access.warnings().to_vec()).chain(access.troubles());
         ledger_warning(self.off_by())

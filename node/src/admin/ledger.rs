@@ -21,7 +21,7 @@ use verge_broker_core::shard::api::{Answer, HolderView, Query};
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_model::{Class, NodeKey};
 use verge_mqtt_proto::session::Held;
-use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::guard::Caller;
 use verge_service::admin::page::ApiError;
 use verge_service::admin::remote::Call;
 use verge_storage::{Batch, Family, LogBounds, LogKey, Promise, StoreError};
@@ -439,21 +439,16 @@ pub(super) async fn ledger(
     if !scope.is_mesh() {
         return Ok(Json(AnyLedger::Node(own.into())));
     }
-    let (mut answers, mut members) = (vec![own], admin.mesh.load().members.clone());
-    let mut left_out = None;
-    if caller.standing == Standing::Peer {
-        caller.may_ask_peers()?;
-    } else if caller.standing == Standing::Trusted {
-        let (mesh, call) = (admin.whole_mesh().await, Call::new(&Method::GET, "/api/v1/ledger"));
-        let (over_links, _) =
-            admin.gather_in(&mesh, MemberView::is_broker, &call, GATHER_TIMEOUT).await;
-        (members, left_out) =
-            (mesh.members().into_iter().cloned().collect(), mesh.left_out.clone());
-        members.retain(|member| over_links.iter().all(|(name, _)| *name != member.node_id));
-        answers.extend(over_links.into_iter().map(|(_, answer)| answer));
-    }
+    caller.may_ask_peers()?;
+    let (mesh, call) = (admin.whole_mesh().await, Call::new(&Method::GET, "/api/v1/ledger"));
+    let (over_links, _) =
+        admin.gather_in(&mesh, MemberView::is_broker, &call, GATHER_TIMEOUT).await;
+    let mut members = Vec::from_iter(mesh.members().into_iter().cloned());
+    members.retain(|member| over_links.iter().all(|(name, _)| *name != member.node_id));
+    let answers =
+        [own].into_iter().chain(over_links.into_iter().map(|(_, answer)| answer)).collect();
     let mut sum = mesh::sum(answers, &members).await;
-    sum.unanswered.extend(left_out);
+    sum.unanswered.extend(mesh.left_out.clone());
     Ok(Json(AnyLedger::Mesh(sum.into())))
 }
 

@@ -15,7 +15,7 @@ use utoipa::{IntoParams, ToSchema};
 use verge_mesh_proto::MemberState;
 use verge_model::NodeId;
 use verge_runtime::clock::instant;
-use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{ApiError, PAGE_ENTRIES_MAX, Page, PageQuery};
 use verge_service::admin::remote::{BODY_BYTES_MAX, Call, Reply, Way, is_for_issuer, is_served};
 
@@ -88,9 +88,8 @@ impl ScopeQuery {
 
 impl WideQuery {
     /// Another node always asks for this one's part.
-    pub(super) fn is_mesh(self, caller: &Caller) -> Result<bool, ApiError> {
-        let is_mesh = self.scope != Some(Scope::Node) && caller.standing != Standing::Peer;
-        if is_mesh { caller.may_ask_peers().map(|()| true) } else { Ok(false) }
+    pub(super) fn is_mesh(self, caller: &Caller) -> bool {
+        self.scope != Some(Scope::Node) && !caller.is_peer
     }
 }
 

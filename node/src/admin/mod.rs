@@ -15,7 +15,7 @@ mod deletions;
 pub mod drain;
 pub mod extensions;
 mod files;
-mod fleet;
+pub(crate) mod fleet;
 pub(crate) mod functions;
 mod health;
 pub(crate) mod history;

@@ -7,7 +7,7 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::guard::Caller;
 use verge_service::admin::page::ApiError;
 use verge_service::admin::remote::Call;
 
@@ -89,11 +89,9 @@ async fn everywhere(
     (method, uri): (Method, Uri),
     client: &str,
 ) -> Json<PacketTrace> {
-    let (others, unanswered) = match caller.standing {
-        Standing::Trusted => {
-            admin.gather::<PacketTrace>(&Call::new(&method, without(&uri, &["node"]))).await
-        }
-        Standing::Peer | Standing::Stranger => <_>::default(),
+    let (others, unanswered) = match caller.is_peer {
+        false => admin.gather::<PacketTrace>(&Call::new(&method, without(&uri, &["node"]))).await,
+        true => <_>::default(),
     };
     let (active, items) = admin.traces.read(client, &admin.node.node_id);
     let mut all = PacketTrace { active, items, unanswered };

@@ -21,7 +21,7 @@ use verge_broker_core::router::parts::FilterParts;
 use verge_broker_core::shard::api::{Answer, ClientFilter, Query, SessionView, SubscriptionView};
 use verge_model::ClientKey;
 use verge_mqtt_proto::{TopicFilter, matches};
-use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{ApiError, First, Page, PageQuery};
 use verge_storage::key::OpenKey;
 use verge_storage::{KeyRange, Store, StoreError, StoreRows};
@@ -81,8 +81,7 @@ pub(super) async fn sessions(
     UrlQuery(scope): UrlQuery<ScopeQuery>,
 ) -> Result<Json<MeshPage<SessionAnswer>>, ApiError> {
     let clients = ClientFilter::from(names);
-    let is_plain =
-        !scope.is_mesh() && caller.standing != Standing::Peer && clients == ClientFilter::default();
+    let is_plain = !scope.is_mesh() && !caller.is_peer && clients == ClientFilter::default();
     let own = async |page| match is_plain {
         true => Ok(all_sessions(&admin, page).await?.0),
         false => Ok(some_sessions(&admin, page, clients).await?.0),
@@ -164,7 +163,7 @@ pub(super) async fn subscriptions(
 ) -> Result<Json<MeshPage<Subscription>>, ApiError> {
     let clients = ClientFilter::from(names);
     // Lists that are merged must all be in the order of the names.
-    let is_plain = !scope.is_mesh() && caller.standing != Standing::Peer;
+    let is_plain = !scope.is_mesh() && !caller.is_peer;
     let is_plain =
         is_plain && clients == ClientFilter::default() && topics == TopicQuery::default();
     let own = async |page| {

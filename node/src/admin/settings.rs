@@ -66,7 +66,10 @@ pub(crate) fn unavailable(cause: &str) -> ApiError {
 
 impl Admin {
     /// Signs changes and stores them. It returns when they are durable and in force here.
-    pub(super) async fn issue(&self, changes: Vec<Change>) -> Result<(), ApiError> {
+    pub(super) async fn issue(&self, mut changes: Vec<Change>) -> Result<(), ApiError> {
+        if let Some(permits) = self.permits_ahead_of(&changes) {
+            changes.insert(0, permits);
+        }
         let settings = Arc::clone(&self.settings);
         let max = match settings.count() + changes.len() > FULL_MESH_SETTINGS_MAX {
             true => self.mailboxes.hub.inspect(|hub| hub.core().settings_max()).await,

@@ -10,7 +10,7 @@ use verge_config::security::AdminRole;
 use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::message::Message;
 use verge_runtime::clock::rfc3339;
-use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{ApiError, First, Page, PageQuery};
 
 use super::views::{RetainedAnswer, RouteAnswer};
@@ -76,7 +76,7 @@ pub(super) async fn retained(
     let mut messages = admin.shared.retained.matches(filter.as_str(), now, RETAINED_MAX);
     messages.extend(admin.shared.extensions.v2x.warnings.as_retained(filter.as_str(), now));
     let mesh = admin.mesh.load();
-    let shows_payload = caller.role >= AdminRole::Operator && caller.standing == Standing::Trusted;
+    let shows_payload = caller.role >= AdminRole::Operator && !caller.is_peer;
     let answer = |message: Arc<Message>| {
         let shown = shows_payload.then(|| Encoding::show(&message.payload, PAYLOAD_BYTES_MAX));
         let (payload, payload_encoding) = shown.unzip();

@@ -118,7 +118,7 @@ pub(super) async fn usage(
         (!is_metered).then(|| Unanswered { node_id, reason: NOT_METERED.to_owned() }),
     );
     let mut total = all.len();
-    if scope.is_mesh(&caller)? {
+    if scope.is_mesh(&caller) {
         if page.end() > PAGE_ENTRIES_MAX {
             let why = format!(
                 "a mesh lists its first {PAGE_ENTRIES_MAX} realms: add ?realm=, or ask one node"

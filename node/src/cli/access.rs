@@ -76,6 +76,9 @@ pub enum AccessCommand {
         /// A note for other operators
         #[arg(long, default_value = "")]
         reason: String,
+        /// Shorten a ban in force, or take a name that looks like a mistake
+        #[arg(long)]
+        force: bool,
     },
     /// Lift a ban
     Unban {
@@ -119,7 +122,7 @@ pub enum UserCommand {
         #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true")]
         superuser: Option<bool>,
     },
-    /// Delete a user, and end its connections at every node
+    /// Delete a user, and end the connections that its password has opened; a certificate of that name needs a ban
     Delete {
         /// The user's name
         name: String,
@@ -146,6 +149,13 @@ pub enum UserCommand {
 /// Changes of the built-in rules.
 #[derive(Debug, Subcommand)]
 pub enum AclCommand {
+    /// Add rules to those of a subject: leading deny rules before them, the others after them
+    Add {
+        /// clients/ID, users/NAME, roles/NAME or all
+        subject: String,
+        /// A JSON list of rules, or an ACL file in TOML; /dev/stdin works too
+        file: PathBuf,
+    },
     /// Replace the rules of a subject
     Set {
         /// clients/ID, users/NAME, roles/NAME or all
@@ -173,7 +183,7 @@ pub struct TestArgs {
     /// The client's id
     #[arg(long, alias = "clientid", default_value = "")]
     client_id: String,
-    /// Its user name; without a password it is taken as proven
+    /// Its user name; without a password it is taken as proven, by a certificate unless it has a password
     #[arg(long, alias = "username")]
     user: Option<String>,
     /// Read its password or token from the terminal or standard input
@@ -221,6 +231,9 @@ pub(super) fn run(
         AccessCommand::Users { change: None } => return list("users", USERS),
         AccessCommand::Users { change: Some(command) } => users(api, command),
         AccessCommand::Acl { change: None } => return list("acl", ACLS),
+        AccessCommand::Acl { change: Some(AclCommand::Add { subject, file }) } => {
+            change(Method::POST, &format!("acl/{}", escaped(subject)), Some(rules_of(file)?))
+        }
         AccessCommand::Acl { change: Some(AclCommand::Set { subject, file }) } => {
             change(Method::PUT, &format!("acl/{}", escaped(subject)), Some(rules_of(file)?))
         }
@@ -228,9 +241,9 @@ pub(super) fn run(
             change(Method::DELETE, &format!("acl/{}", escaped(subject)), None)
         }
         AccessCommand::Bans => return list("bans", BANS),
-        AccessCommand::Ban { kind, who, duration, reason } => {
+        AccessCommand::Ban { kind, who, duration, reason, force } => {
             let (kind, who, realm) = in_realm(kind, who);
-            let ban = json!({"as": kind, "who": who, "realm": realm, "duration": duration, "reason": reason});
+            let ban = json!({"as": kind, "who": who, "realm": realm, "duration": duration, "reason": reason, "force": force});
             change(Method::POST, "bans", Some(ban))
         }
         AccessCommand::Unban { kind, who } => {
@@ -253,7 +266,12 @@ pub(super) fn run(
                 "cert_common_name": args.common_name, "peerhost": args.address, "listener": args.listener,
                 "roles": args.roles, "action": args.action, "topic": args.topic, "qos": args.qos, "retain": args.retain,
             });
-            api.send(Method::POST, "/api/v1/auth/test", Some(test.to_string().into_bytes()), None)
+            api.send(
+                Method::POST,
+                &format!("/api/v1/auth/test{page}"),
+                Some(test.to_string().into_bytes()),
+                None,
+            )
         }
     };
     Ok((answer?, &[]))

@@ -1,7 +1,7 @@
 //! The client of a node's admin API, for `verge ctl` and `verge backup`.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -16,12 +16,16 @@ use verge_config::profile::ADMIN_PORT;
 use verge_connect::web;
 use verge_runtime::command::Failure;
 use verge_runtime::files;
+use verge_service::admin::credentials::AUTOMATIC_KEY_FILE;
 
 /// Longest wait for an answer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Largest answer that is read.
 const ANSWER_BYTES_MAX: u64 = 64 << 20;
+
+/// Where a node keeps its data unless it is told otherwise: without a configuration file, and with the package's.
+const DEFAULT_DATA_DIRS: [&str; 2] = ["verge-data", "/var/lib/verge"];
 
 /// The variables that hold secrets, which must not be on a command line.
 const KEY_VARIABLE: &str = "VERGE_API_KEY";
@@ -40,6 +44,9 @@ pub(super) struct Api {
     /// File whose first line is an API key; VERGE_API_KEY may hold the key instead
     #[arg(long, global = true, value_name = "FILE", env = "VERGE_API_KEY_FILE")]
     api_key_file: Option<PathBuf>,
+    /// Data directory of a local node, whose admin.secret is the key [default: ./verge-data, /var/lib/verge]
+    #[arg(long, global = true, value_name = "DIR", env = "VERGE__NODE__DATA_DIR")]
+    data_dir: Option<PathBuf>,
     /// Operator account; its password is in VERGE_ADMIN_PASSWORD, or is asked for
     #[arg(long, global = true, value_name = "NAME", env = "VERGE_OPERATOR")]
     operator: Option<String>,
@@ -119,24 +126,17 @@ impl Api {
         }
         let body = body.unwrap_or_default();
         let why = body["error"].as_str().or(status.canonical_reason()).unwrap_or("no reason given");
-        let advice = if status == 401 { ": give --api-key-file or --operator" } else { "" };
+        let advice =
+            if status == 401 { ": give --api-key-file, --operator or --data-dir" } else { "" };
         Err(Failure::failed(format!("node at {admin}: {why}{advice}")))
     }
 
     /// An HTTP client. It uses the environment's proxy only for another machine: a proxy would take
     /// a loopback address for its own.
     fn agent(&self, has_tls: bool, timeout: Option<Duration>) -> Result<ureq::Agent, Failure> {
-        let is_local = match &self.admin.endpoint {
-            Endpoint::Addr(addr) => {
-                addr.ip().to_canonical().is_loopback() || addr.ip().is_unspecified()
-            }
-            Endpoint::Name(name) => {
-                name.host.trim_end_matches('.').rsplit('.').next() == Some("localhost")
-            }
-        };
         let roots = if has_tls { web::roots(self.admin_ca.as_deref()) } else { Ok(Vec::new()) };
         let config = ureq::Agent::config_builder()
-            .proxy(if is_local { None } else { ureq::Proxy::try_from_env() })
+            .proxy(if self.is_local() { None } else { ureq::Proxy::try_from_env() })
             .tls_config(web::tls_config(
                 &roots.map_err(|it| Failure::setup(format!("--admin-ca: {it}")))?,
             ))
@@ -145,6 +145,31 @@ impl Api {
             .http_status_as_error(false)
             .build();
         Ok(config.into())
+    }
+
+    fn is_local(&self) -> bool {
+        match &self.admin.endpoint {
+            Endpoint::Addr(addr) => {
+                addr.ip().to_canonical().is_loopback() || addr.ip().is_unspecified()
+            }
+            Endpoint::Name(name) => {
+                name.host.trim_end_matches('.').rsplit('.').next() == Some("localhost")
+            }
+        }
+    }
+
+    /// The key that a node has made for itself. Such a node listens on loopback, so no other machine is sent it.
+    fn automatic_key(&self) -> Result<Option<String>, Failure> {
+        let read = |dir: &Path| files::read("--data-dir", &dir.join(AUTOMATIC_KEY_FILE));
+        match &self.data_dir {
+            _ if !self.is_local() => Ok(None),
+            // A node that needs no key has none.
+            Some(dir) if dir.join(AUTOMATIC_KEY_FILE).try_exists().is_ok_and(|exists| !exists) => {
+                Ok(None)
+            }
+            Some(dir) => read(dir).map(Some).map_err(Failure::setup),
+            None => Ok(DEFAULT_DATA_DIRS.iter().find_map(|dir| read(Path::new(dir)).ok())),
+        }
     }
 
     /// The `Authorization` header. A password is asked for once.
@@ -165,7 +190,10 @@ impl Api {
             (None, Some(path)) => {
                 Some(bearer(files::read("--api-key-file", path).map_err(Failure::setup)?))
             }
-            (None, None) => std::env::var(KEY_VARIABLE).ok().map(bearer),
+            (None, None) => match std::env::var(KEY_VARIABLE) {
+                Ok(key) => Some(bearer(key)),
+                Err(_) => self.automatic_key()?.map(bearer),
+            },
         };
         Ok(self.authorization.get_or_init(|| header.map(Authorization)).as_ref())
     }

@@ -204,6 +204,7 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
         || matches!(
             args.command.kind,
             CtlCommand::Nodes
+                | CtlCommand::Access(super::access::AccessCommand::Auth(_))
                 | CtlCommand::Outbox
                 | CtlCommand::Reload
                 | CtlCommand::Drain(_)

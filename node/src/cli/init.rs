@@ -46,6 +46,8 @@ const VEHICLE_ACL: &str = r#"# A vehicle has the topics below the common name of
 permission = "allow"
 action = "all"
 topics = ["vehicles/${username}/#"]
+# As a member of a shared subscription it would take messages from the back office.
+subscription = "plain"
 "#;
 
 /// How long the tokens that are written here can be used.

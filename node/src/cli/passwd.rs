@@ -38,7 +38,7 @@ pub fn run(args: &PasswdArgs) -> Result<(), Failure> {
         Failure::setup(format!("{:?} is not a valid user name (RFC 4013)", args.user))
     })?;
     // Prompting and hashing come first, so that the file is locked only briefly.
-    let verifier = if args.delete { None } else { Some(read_verifier(args.iterations)?) };
+    let verifier = if args.delete { None } else { Some(read_verifier(args, &name)?) };
     update::update(&args.file, |text| edit(text, &name, verifier.as_ref())).map_err(|failure| {
         Failure { line: format!("{}: {}", args.file.display(), failure.line), ..failure }
     })
@@ -60,10 +60,16 @@ fn edit(text: &str, name: &UserName, verifier: Option<&Verifier>) -> Result<Stri
     Ok(if text.trim().is_empty() { "# No users.\n".to_owned() } else { text })
 }
 
-fn read_verifier(iterations: u32) -> Result<Verifier, Failure> {
+/// The same password keeps its salt, because another line ends the user's connections and delayed messages.
+fn read_verifier(args: &PasswdArgs, name: &UserName) -> Result<Verifier, Failure> {
     let password = read_password(true).map_err(Failure::setup)?;
-    let salt: [u8; SALT_BYTES] = rand::random();
-    Verifier::of_password(password.as_bytes(), &salt, iterations).map_err(Failure::setup)
+    let before = verge_runtime::files::read("FILE", &args.file).ok();
+    let before = before.and_then(|text| Users::parse(&text).ok()?.get(name).cloned());
+    let salt = match before.filter(|verifier| verifier.is_password(password.as_bytes())) {
+        Some(verifier) => verifier.salt.clone(),
+        None => rand::random::<[u8; SALT_BYTES]>().into(),
+    };
+    Verifier::of_password(password.as_bytes(), &salt, args.iterations).map_err(Failure::setup)
 }
 
 /// Asks at a terminal, twice for a new password; else takes the first line of standard input.

@@ -7,6 +7,7 @@ use clap::Args;
 use verge_config::{CommandLine, ConfigError, Loaded, Loader, Source};
 use verge_model::Role;
 use verge_runtime::command::{Failure, environment};
+use verge_runtime::private::Readers;
 use verge_service::fleet::{Local, Managed, TokenArgs};
 use verge_service::telemetry;
 
@@ -98,6 +99,7 @@ impl Local for Sources {
 
 /// The life of a node.
 pub(super) fn run(sources: Sources, give_back: fn()) -> Result<(), Failure> {
+    Readers::Owner.for_new_files();
     Managed::supervise(sources, |managed, config| {
         telemetry::init(&config.log).map_err(Failure::setup)?;
         let again = Arc::clone(managed);

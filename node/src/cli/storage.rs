@@ -7,6 +7,7 @@ use clap::Args;
 use serde_json::Value;
 use verge_runtime::clock;
 use verge_runtime::command::{Failure, print_ignoring_closed_pipe};
+use verge_runtime::private::Readers;
 use verge_service::backup::restore::{Restored, restore};
 
 use super::ctl::{Columns, cell, table};
@@ -71,6 +72,7 @@ pub struct RestoreArgs {
 /// # Errors
 /// The backup is incomplete, the directory is not empty, or the disk failed.
 pub fn run_restore(args: &RestoreArgs) -> Result<(), Failure> {
+    Readers::Owner.for_new_files();
     let now = clock::wall();
     let restored =
         restore(&args.from, &args.data_dir, rand::random(), now).map_err(Failure::setup)?;

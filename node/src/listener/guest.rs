@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use verge_access::context::{ClientIdBinding, NameSource};
+use verge_access::mark::Mark;
 use verge_access::password::{PasswordCheck, PasswordVerdict, credentials, name};
 use verge_access::{Action, Client, Login, Request};
 use verge_config::sections::{Anonymous, ClientCertificate};
@@ -43,7 +44,6 @@ pub(crate) struct Guest {
     listener: Arc<str>,
     login: Login,
     mountpoint: String,
-    is_file_user: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,9 +104,7 @@ impl Guests {
     /// Whether a guest is still admitted, may subscribe to a topic, and may receive it, at each listener.
     pub(crate) async fn may_read(&self, guest: &Arc<Guest>, topic: &str) -> Result<(), Refusal> {
         let (access, now) = (Arc::clone(self.access()), self.doorman.clock.now().wall.0);
-        let of_file = access.users().zip(guest.username.as_ref()).filter(|_| guest.is_file_user);
-        if of_file.is_some_and(|(users, name)| !users.has_user(name))
-            || guest.login.credentials.iter().any(|it| it.withdrawn().is_some())
+        if access.policy().withdrawal(guest.username.as_deref(), &guest.login).is_some()
             || guest.login.expires_at.is_some_and(|at| at <= now)
         {
             return Err(Refusal::Unknown);
@@ -165,12 +163,11 @@ impl Guests {
             properties: <_>::default(),
         };
         let admission = self.access().admit_in(&terms.context, attempt, Some(&connect)).await;
-        let (decided, login) = admission.map(|it| (it.principal, it.login)).unwrap_or_default();
+        let (decided, mut login) = admission.map(|it| (it.principal, it.login)).unwrap_or_default();
         let decided = decided.or(subject.clone().map(Ok));
-        let is_file_user = decided.is_none();
         let name = match decided {
             Some(decided) => decided?,
-            None => self.check_password(&connect, allow_anonymous).await?,
+            None => self.check_password(&connect, allow_anonymous, &mut login).await?,
         };
         let is_trusted = self.access().policy().trusts_claimed_names
             || login.context().name == NameSource::Claimed;
@@ -197,7 +194,6 @@ impl Guests {
             listener: Arc::clone(listener.url()),
             login,
             mountpoint: String::new(),
-            is_file_user,
         };
         if let Some(template) = &terms.access.mountpoint {
             guest.mountpoint =
@@ -214,6 +210,7 @@ impl Guests {
         &self,
         connect: &Connect<'_>,
         allow_anonymous: bool,
+        login: &mut Login,
     ) -> Result<Arc<str>, ReasonCode> {
         let (user, password) = credentials(connect);
         let users = self.access().users().zip(self.passwords.as_ref());
@@ -222,6 +219,8 @@ impl Guests {
         };
         let name = user.and_then(name::prepare).ok_or(ReasonCode::BadUserNameOrPassword)?;
         let principal = name.to_principal();
+        let mark = users.stamp_of(name.as_str()).map(Mark::File);
+        login.credentials.extend(mark.map(|mark| Arc::new(mark) as _));
         let check = PasswordCheck { name, password: password.unwrap_or_default().into() };
         if users.was_right(&check, self.doorman.clock.now().mono) {
             return Ok(principal);

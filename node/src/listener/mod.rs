@@ -104,6 +104,7 @@ struct Terms {
     /// What it attaches to the logins of its clients.
     context: Context,
     client_certificate: ClientCertificate,
+    takes_certificates: bool,
 }
 
 impl Terms {
@@ -133,6 +134,8 @@ impl Terms {
             origins: section.origins.clone(),
             access: ListenerAccess::of(section),
             context,
+            takes_certificates: section.proxy_protocol
+                || section.asks_for_certificates(&config.tls),
             client_certificate: section.client_certificate.unwrap_or(config.tls.client_certificate),
         }
     }
@@ -298,6 +301,16 @@ impl Listener {
             && !has_rate
             && terms.access.mountpoint.is_none()
             && terms.context == Context::default()
+    }
+
+    /// Which ClientIds its clients may use.
+    pub(crate) fn client_ids(&self) -> verge_access::context::ClientIdBinding {
+        self.terms.load().context.client_id
+    }
+
+    /// Whether its clients can present a certificate, here or to a proxy.
+    pub(crate) fn takes_certificates(&self) -> bool {
+        self.terms.load().takes_certificates
     }
 
     /// Whether it checks no credentials.

@@ -87,6 +87,8 @@ pub struct Entry {
 struct Entries {
     configured: Vec<Entry>,
     replicated: BTreeMap<String, Entry>,
+    /// The same as they were written, also those that do not compile here.
+    specs: BTreeMap<String, RuleSpec>,
     /// The sinks that functions write to.
     reserved: Vec<Destination>,
 }
@@ -160,8 +162,11 @@ impl Rules {
         for setting in settings {
             let Some(id) = setting.key.strip_prefix(SETTING_PREFIX) else { continue };
             let earlier = entries.replicated.remove(id);
+            entries.specs.remove(id);
             if let Some(value) = &setting.value {
-                let spec = serde_json::from_slice(value).map_err(|error| error.to_string());
+                let spec =
+                    serde_json::from_slice::<RuleSpec>(value).map_err(|error| error.to_string());
+                entries.specs.extend(spec.iter().map(|spec| (id.to_owned(), spec.clone())));
                 let entry = self.entry(id.to_owned(), spec, earlier.as_ref(), true);
                 entries.replicated.insert(id.to_owned(), entry);
             }
@@ -186,6 +191,11 @@ impl Rules {
     pub fn entries(&self) -> Vec<Entry> {
         let entries = self.entries.lock();
         entries.configured.iter().chain(entries.replicated.values()).cloned().collect()
+    }
+
+    /// The rules that are replicated settings.
+    pub(crate) fn replicated(&self) -> Vec<RuleSpec> {
+        self.entries.lock().specs.values().cloned().collect()
     }
 
     /// Whether a rule applies to this node.
@@ -322,7 +332,7 @@ impl Rules {
         Entry { id, is_replicated, rule, conflict: None }
     }
 
-    fn put_in_force(&self, Entries { configured, replicated, reserved }: &mut Entries) {
+    fn put_in_force(&self, Entries { configured, replicated, reserved, .. }: &mut Entries) {
         let mut set = RuleSet::default();
         for entry in configured.iter_mut().chain(replicated.values_mut()) {
             let Some(rule) = entry.rule.as_ref().ok().filter(|it| self.applies(it.spec())) else {

@@ -67,10 +67,14 @@ impl Webhook {
             Secret::load(key, section.secret_file.as_deref(), section.secret_env.as_deref())?;
         let roots =
             web::roots(section.ca_file.as_deref()).map_err(|it| format!("{key}.ca_file: {it}"))?;
+        let template = |text: &str, escape: fn(&str) -> String| match &secret {
+            Some(secret) => Template::parse(
+                &text.replace("${secret}", &escape(secret.expose()).replace('$', "${$}")),
+            ),
+            None => Template::parse(text),
+        };
         let header = |(name, text): (&String, &String)| {
-            let literal = secret.as_ref().map(|secret| secret.expose().replace('$', "${$}"));
-            let text = literal.map_or(text.clone(), |secret| text.replace("${secret}", &secret));
-            Ok((name.to_ascii_lowercase(), Template::parse(&text)?))
+            Ok((name.to_ascii_lowercase(), template(text, str::to_owned)?))
         };
         let mut headers: Vec<_> =
             section.headers.iter().map(header).collect::<Result<_, String>>()?;
@@ -81,9 +85,9 @@ impl Webhook {
             destination: Destination::new(Destination::WEBHOOK, &section.name)?,
             agent: web::agent(&roots, section.timeout.0.0, section.parallel),
             method: if section.method == WebhookMethod::Put { Method::PUT } else { Method::POST },
-            url: Template::parse(&section.url)?,
+            url: template(&section.url, in_url)?,
             headers,
-            body: Template::parse(&section.body)?,
+            body: template(&section.body, str::to_owned)?,
             order_key: Template::parse(&section.order_key)?,
             order_field: added.order_field,
             parallel: section.parallel,
@@ -238,6 +242,11 @@ fn send(agent: &Agent, request: Request<Vec<u8>>, is_unsure: bool) -> (Answer, b
     let _ = response.body_mut().with_config().limit(64 * 1024).read_to_vec();
     let wait = web::retry_after(&response);
     ((outcome_of(response.status().as_u16(), wait.is_some(), is_unsure), wait), true)
+}
+
+/// A secret may be several levels of a path.
+fn in_url(secret: &str) -> String {
+    Vec::from_iter(secret.split('/').map(|level| web::percent_encoded(level.as_bytes()))).join("/")
 }
 
 fn outcome_of(status: u16, names_a_wait: bool, is_unsure: bool) -> Outcome {

@@ -16,10 +16,10 @@ use super::{TlsError, needed, provider};
 
 /// The authorities of client certificates.
 #[derive(Debug)]
-pub(super) struct Clients {
+pub(crate) struct Clients {
     version3: Arc<dyn ClientCertVerifier>,
     roots: Arc<RootCertStore>,
-    pub(super) revocation: Arc<Revocation>,
+    pub(crate) revocation: Arc<Revocation>,
     pub(super) is_mandatory: bool,
 }
 
@@ -29,6 +29,16 @@ impl Clients {
         let ca = needed(section.client_ca.as_deref(), "tls.client_ca")?;
         let crl =
             section.client_crl.as_deref().map(|path| Setting { name: "tls.client_crl", path });
+        let is_mandatory = section.client_certificate == ClientCertificate::Required;
+        Ok(Self { is_mandatory, ..Self::of(ca, crl, expiries)? })
+    }
+
+    /// The same for any files.
+    pub(crate) fn of(
+        ca: Setting<'_>,
+        crl: Option<Setting<'_>>,
+        expiries: &mut Vec<Expiry>,
+    ) -> Result<Self, TlsError> {
         let trust = Trust::load(ca, crl)?;
         let version3 =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&trust.roots), provider())
@@ -39,11 +49,10 @@ impl Clients {
                 })?;
         let revocation = Arc::new(trust.revocation());
         expiries.extend(trust.expiries);
-        let is_mandatory = section.client_certificate == ClientCertificate::Required;
-        Ok(Self { version3, roots: trust.roots, revocation, is_mandatory })
+        Ok(Self { version3, roots: trust.roots, revocation, is_mandatory: false })
     }
 
-    pub(super) fn verify(
+    pub(crate) fn verify(
         &self,
         cert: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],

@@ -1,7 +1,7 @@
 //! TLS for client listeners: certificates from files, and optional client certificates.
 
 mod asking;
-mod clients;
+pub(crate) mod clients;
 pub mod live;
 pub(crate) mod names;
 

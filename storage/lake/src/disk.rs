@@ -154,37 +154,51 @@ fn draft_of(location: &Path) -> Path {
 }
 
 /// Whether a file name is a draft's. `object_store` appends `#1` while it writes one.
-fn is_draft(name: &str) -> bool {
+pub(crate) fn is_draft(name: &str) -> bool {
     let parts = name.strip_prefix('.').and_then(|name| name.split_once(".tmp"));
     parts.is_some_and(|(id, _)| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
+/// What [`sweep`] has found.
+#[derive(Debug, Default)]
+pub(crate) struct Drafts {
+    pub(crate) deleted: u64,
+    pub(crate) left: u64,
+}
+
 /// Deletes a table's drafts that were last written before `cutoff`, and its empty partitions.
 /// A kill leaves drafts behind, and `object_store` neither lists nor deletes some of them.
-pub(crate) fn sweep(table: &std::path::Path, cutoff: SystemTime) -> io::Result<u64> {
-    let mut deleted = 0;
-    for dir in fs::read_dir(table)? {
-        let dir = dir?;
-        let name = dir.file_name().to_string_lossy().into_owned();
-        let has_drafts = name == LOG || is_partition(&name);
-        if !has_drafts || !dir.path().is_dir() {
-            continue;
-        }
-        for file in fs::read_dir(dir.path())? {
-            let file = file?;
-            if is_draft(&file.file_name().to_string_lossy())
-                && file.metadata().and_then(|file| file.modified()).is_ok_and(|at| at < cutoff)
-            {
-                fs::remove_file(file.path())?;
-                deleted += 1;
+pub(crate) async fn sweep(table: PathBuf, cutoff: SystemTime) -> io::Result<Drafts> {
+    let sweep = move || {
+        let mut drafts = Drafts::default();
+        for dir in fs::read_dir(table)? {
+            let dir = dir?;
+            let name = dir.file_name().to_string_lossy().into_owned();
+            if name != LOG && !is_partition(&name) || !dir.path().is_dir() {
+                continue;
+            }
+            for file in fs::read_dir(dir.path())? {
+                let file = file?;
+                match is_draft(&file.file_name().to_string_lossy())
+                    .then(|| file.metadata()?.modified())
+                {
+                    Some(Ok(at)) if at < cutoff => {
+                        fs::remove_file(file.path())?;
+                        drafts.deleted += 1;
+                    }
+                    Some(Ok(_)) => drafts.left += 1,
+                    // No draft, or one that has just got its name.
+                    None | Some(Err(_)) => {}
+                }
+            }
+            if name != LOG {
+                // Fails unless the partition is empty.
+                let _ = fs::remove_dir(dir.path());
             }
         }
-        if name != LOG {
-            // Fails unless the partition is empty.
-            let _ = fs::remove_dir(dir.path());
-        }
-    }
-    Ok(deleted)
+        Ok(drafts)
+    };
+    tokio::task::spawn_blocking(sweep).await?
 }
 
 /// Flushes files and directories to the disk.

@@ -33,6 +33,9 @@ pub enum LakeError {
     /// It is neither a directory nor a bucket.
     #[error("lake '{0}': a lake is a directory or s3://bucket/prefix")]
     Unknown(String),
+    /// Its URL has a key, which logs would show.
+    #[error("the lake's URL has a password: give the bucket's key in AWS_SECRET_ACCESS_KEY")]
+    KeyInUrl,
     /// The directory is not there.
     #[error(
         "lake directory {} does not exist; name the one `verge-cloud run` writes with --lake",
@@ -63,12 +66,27 @@ impl Lake {
         Ok(names)
     }
 
+    /// The directories of a local lake that are neither tables nor its own bookkeeping.
+    pub(crate) fn other_directories(&self) -> Vec<String> {
+        let Self::Dir(dir) = self else { return Vec::new() };
+        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let others =
+            entries.filter(|entry| entry.path().is_dir() && !entry.path().join(LOG).is_dir());
+        others
+            .map(|entry| entry.file_name().to_string_lossy().into_owned())
+            .filter(|name| !name.starts_with('_'))
+            .collect()
+    }
+
     /// The files of a directory of the lake that is no table. It is made if it is not there.
     ///
     /// # Errors
     /// The directory cannot be made.
     pub fn files(&self, name: &str) -> Result<Arc<dyn object_store::ObjectStore>, LakeError> {
         let store = self.table(name).and_then(|it| it.build_storage());
+        if let Self::Dir(dir) = self {
+            verge_runtime::private::Readers::Group.restrict(&dir.join(name));
+        }
         let store =
             store.map_err(|it| LakeError::Store(self.to_string(), one_line(&it.to_string())));
         Ok(store?.object_store(None))
@@ -100,6 +118,11 @@ impl FromStr for Lake {
     fn from_str(text: &str) -> Result<Self, LakeError> {
         match text.split_once("://") {
             None => Ok(Self::Dir(PathBuf::from(text))),
+            Some((_, place))
+                if place.split_once('@').is_some_and(|(account, _)| account.contains(':')) =>
+            {
+                Err(LakeError::KeyInUrl)
+            }
             Some((bucket::SCHEME, _)) => match Url::parse(text) {
                 Ok(url) if url.has_host() => {
                     bucket::register();

@@ -5,6 +5,7 @@
 //! snapshot have been seen here, and the watermarks and live files kept here are exact.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use deltalake::DeltaTable;
@@ -19,14 +20,17 @@ use deltalake::parquet::file::properties::WriterProperties;
 use deltalake::protocol::{DeltaOperation, SaveMode};
 use deltalake::writer::{DeltaWriter, RecordBatchWriter};
 use futures::TryStreamExt;
+use object_store::ObjectStoreExt as _;
 use verge_model::UnixMillis;
 use verge_runtime::clock::wall;
 
 use crate::data_file::{DataFile, DataFiles};
 use crate::delta_log;
-use crate::lake::one_line;
+use crate::lake::{load, one_line};
 use crate::schema::{PARTITION_COLUMN, TableBuilder, delta_columns};
 use crate::shape::Shape;
+use crate::upkeep::erase::memory::Memory;
+use crate::upkeep::erase::subject::Layout;
 
 /// Commits between checkpoints.
 pub(crate) const CHECKPOINT_COMMITS: u64 = 100;
@@ -63,6 +67,8 @@ pub(crate) struct Table {
     checkpoint_version: u64,
     removed_since_checkpoint: usize,
     stale: bool,
+    /// The lake's erasures as of `base`, and where this table has the fields that they judge.
+    erased: Option<(Arc<Memory>, Layout)>,
 }
 
 impl Table {
@@ -96,11 +102,17 @@ impl Table {
             checkpoint_version: delta_log::last_checkpoint(&*store).await?.unwrap_or(0),
             removed_since_checkpoint: 0,
             stale: false,
+            erased: None,
         };
         if has_messages {
             table.add_columns(delta_columns()).await?;
         }
         Ok(table)
+    }
+
+    /// Appends leave out the rows of these erasures from now on.
+    pub(crate) fn keep_out(&mut self, erased: Arc<Memory>, layout: Layout) {
+        self.erased = Some((erased, layout));
     }
 
     pub(crate) fn shape(&self) -> Shape {
@@ -140,10 +152,15 @@ impl Table {
         batch: &RecordBatch,
         marks: &BTreeMap<String, u64>,
     ) -> Result<usize, TableError> {
-        let written = self.write_files(batch).await;
+        let admitted = self
+            .erased
+            .as_ref()
+            .map(|(erased, layout)| erased.admitted(batch, *layout))
+            .transpose()?;
+        let written = self.write_files(admitted.as_ref().unwrap_or(batch)).await;
         self.stale |= written.is_err();
-        let mut actions: Vec<Action> = written?.into_iter().map(Action::Add).collect();
-        let files = actions.len();
+        let written = written?;
+        let mut actions: Vec<Action> = written.iter().cloned().map(Action::Add).collect();
         for (app_id, last) in marks {
             // Without `lastUpdated`, no engine expires the watermark when it writes a checkpoint.
             let last = i64::try_from(*last).unwrap_or(i64::MAX);
@@ -154,9 +171,34 @@ impl Table {
             partition_by: Some(vec![PARTITION_COLUMN.to_owned()]),
             predicate: None,
         };
-        self.commit(actions, operation).await?;
+        let committed = self.commit(actions, operation).await;
+        if matches!(committed, Err(TableError::Conflict)) {
+            // Vacuum deletes them otherwise.
+            drop(self.discard(&written).await);
+        }
+        committed?;
         self.marks.extend(marks.clone());
-        Ok(files)
+        Ok(written.len())
+    }
+
+    /// Deletes the files of a commit that has met another. They may have rows that were erased meanwhile.
+    async fn discard(&self, files: &[Add]) -> Result<(), TableError> {
+        let store = self.base.object_store();
+        // A request that was repeated can meet its own commit.
+        let added = |action| if let Action::Add(add) = action { Some(add.path) } else { None };
+        let committed: Vec<String> =
+            if let Some(winner) = delta_log::read(&*store, self.version + 1).await? {
+                winner.into_iter().filter_map(added).collect()
+            } else {
+                // An erasure has trimmed the log.
+                let latest = load(self.unloaded()).await?;
+                let live = latest.snapshot()?.snapshot().file_views(&*latest.log_store(), None);
+                live.map_ok(|view| view.path().into_owned()).try_collect().await?
+            };
+        for file in files.iter().filter(|file| !committed.contains(&file.path)) {
+            store.delete(&file.path.as_str().into()).await?;
+        }
+        Ok(())
     }
 
     /// Removes `old` and adds `new` in one commit. Returns false, and commits nothing, if a file of

@@ -15,12 +15,15 @@ use futures::FutureExt;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMappedMutexGuard, OwnedMutexGuard};
 use verge_model::UnixMillis;
 use verge_runtime::clock::wall;
+use verge_runtime::private::Readers;
 
 use crate::data_file::DataFiles;
 use crate::lake::{Lake, load};
 use crate::schema::{PARTITION_COLUMN, RULE_TIME_COLUMN};
 use crate::shape::{self, ISOLATION_LEVEL, ISOLATION_PROPERTY, SHAPE_PROPERTY, Shape};
 use crate::table::{CHECKPOINT_COMMITS, Table, TableError, failed};
+use crate::upkeep::erase::memory::Memory;
+use crate::upkeep::erase::subject::Layout;
 
 /// Attempts at one commit while other writers are faster.
 pub(crate) const CONFLICTS_MAX: u32 = 8;
@@ -50,6 +53,7 @@ pub struct Tables {
     /// Never held across an await.
     registry: Mutex<Registry>,
     wake: Notify,
+    erased: AsyncMutex<Arc<Memory>>,
 }
 
 #[derive(Default)]
@@ -63,7 +67,12 @@ struct Registry {
 
 impl Tables {
     pub(crate) fn new(lake: Lake) -> Self {
-        Self { lake, registry: Mutex::default(), wake: Notify::new() }
+        Self {
+            lake,
+            registry: Mutex::default(),
+            wake: Notify::new(),
+            erased: AsyncMutex::default(),
+        }
     }
 
     /// Where the tables are.
@@ -109,6 +118,24 @@ impl Tables {
                 // After a failure the table is stale, and is loaded again.
                 Err(TableError::Conflict) => drop(table.catch_up().await),
                 done @ (Ok(_) | Err(TableError::Failed(_))) => return done,
+            }
+        }
+        Err(TableError::Conflict)
+    }
+
+    /// Commits a table property, between the commits of other writers.
+    pub(crate) async fn set_property(
+        &self,
+        name: &str,
+        key: &str,
+        value: String,
+    ) -> Result<(), TableError> {
+        let wanted = [(key.to_owned(), value)];
+        for _ in 0..REPLACE_CONFLICTS_MAX {
+            let mut table = self.lock(name).await?;
+            match table.set_properties(&wanted).await {
+                Err(TableError::Conflict) => drop(table.catch_up().await),
+                done @ (Ok(()) | Err(TableError::Failed(_))) => return done,
             }
         }
         Err(TableError::Conflict)
@@ -175,7 +202,13 @@ impl Tables {
         for _ in 0..CONFLICTS_MAX {
             let base = load_or_create(&self.lake, name, shape).await?;
             match Table::open(base).await {
-                Ok(table) if !table.is_stale() => {
+                Ok(mut table) if !table.is_stale() => {
+                    let mut erased = self.erased.lock().await;
+                    Memory::refresh(&mut erased, &self.lake).await?;
+                    table.keep_out(Arc::clone(&erased), Layout::of(name, table.shape()));
+                    if let Lake::Dir(dir) = &self.lake {
+                        Readers::Group.restrict(&dir.join(name));
+                    }
                     self.registry().opened.insert(name.to_owned());
                     return Ok(table);
                 }

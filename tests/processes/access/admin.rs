@@ -110,13 +110,13 @@ fn an_operator_logs_in_over_tls() {
 }
 
 #[test]
-fn without_credentials_new_routes_are_local_and_foreign_hosts_are_refused() {
+fn without_credentials_the_api_is_local_and_foreign_hosts_are_refused() {
     let site = Site::new();
     let node = site.node("open").started();
     let get = |path, header| status(node.admin, ("GET", path), header);
     assert_eq!(get("/api/v1/users", ("host", "localhost")), 200);
     assert_eq!(get("/api/v1/clients", ("host", "rebound.example")), 403);
-    assert_eq!(get("/api/v1/clients", ("x-forwarded-for", "192.0.2.7")), 200);
+    assert_eq!(get("/api/v1/clients", ("x-forwarded-for", "192.0.2.7")), 403);
     assert_eq!(get("/api/v1/users", ("x-forwarded-for", "192.0.2.7")), 403);
 }
 

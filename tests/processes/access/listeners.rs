@@ -93,7 +93,7 @@ fn security_a_client_keeps_the_acl_file_of_a_listener_that_a_reload_removes() {
     let (mqtt, acl) = (ports::free(), write(&site, "acl", "user car\ntopic own"));
     let toml = |at| {
         format!(
-            "[[listeners]]\nurl = 'tcp://{at}'\nacl_file = '{acl}'\n[authz]\nno_match = 'allow'\n"
+            "[[listeners]]\nurl = 'tcp://{at}'\ntrust_username = true\nacl_file = '{acl}'\n[authz]\nno_match = 'allow'\n"
         )
     };
     let node = site.configured("moved", mqtt, &toml(mqtt)).started();

@@ -12,6 +12,9 @@ mod revocation;
 mod settings;
 mod tls_back_ends;
 mod tokens;
+mod trust_roots;
+mod truth;
+mod withdrawal;
 
 use std::fs;
 

@@ -16,6 +16,7 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let paths = entries.map(|entry| entry.expect("it can be listed to its end").path());
     let mut files: Vec<PathBuf> =
         paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect();
+    files.retain(|path| !path.ends_with("audit.log"));
     files.sort();
     files
 }

@@ -4,6 +4,7 @@ Usage: aws_sdk.py PORT PORT ADMIN
 """
 
 import json
+import os
 import queue
 import sys
 import urllib.request
@@ -20,7 +21,8 @@ OPTIONS = mqtt_request_response.ClientOptions(4, 4, WAIT)
 
 def http(path, body=None):
     data = body and json.dumps(body).encode()
-    request = urllib.request.Request(f"http://{ADMIN}{path}", data, {"content-type": "application/json"})
+    headers = {"content-type": "application/json", "authorization": "Bearer " + os.environ["ADMIN_KEY"]}
+    request = urllib.request.Request(f"http://{ADMIN}{path}", data, headers)
     return json.load(urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request))
 
 

@@ -95,6 +95,12 @@ impl<'a> Country<'a> {
         if let Ok(level) = std::env::var("VERGE_TEST_LOG_LEVEL") {
             node = node.with([format!("log.level={level}").as_str()]);
         }
+        let key = self.site.path("admin.secret");
+        if !key.exists() {
+            std::fs::write(&key, "the-key-of-this-country").expect("a file can be written");
+        }
+        node.args(["--set", &format!("admin.api_keys=[{{ name = 'test', role = 'administrator', secret_file = {key:?} }}]")]);
+        node.key_file = Some(key);
         let file = |name: String| certs.join(name).display().to_string();
         node.with([
             &format!("mesh.advertise={}", self.relay.front(index)),

@@ -214,7 +214,7 @@ fn a_damaged_log_is_reported_and_its_sessions_come_from_the_replica() {
     publish(&b, 0..5);
     let files = fs::read_dir(site.path("a.data")).expect("it runs").flatten().map(|it| it.path());
     let log = files
-        .filter(|it| it.extension().is_some_and(|it| it == "log"))
+        .filter(|it| it.extension().is_some_and(|it| it == "log") && !it.ends_with("audit.log"))
         .max()
         .expect("it has a log");
     let log = fs::File::options().write(true).open(log).expect("it is the test's");

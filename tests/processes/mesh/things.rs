@@ -24,7 +24,14 @@ fn aws_s_sdk_begins_a_job_at_one_unit_and_ends_it_at_the_next() {
     until("the units know the user", || [&a, &b].iter().all(|it| it.list("users").len() == 1));
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/processes/mesh/aws_sdk.py");
     let ports = [&a, &b].map(|it| it.mqtt.port().to_string());
-    output_of(Command::new(python).arg(script).args(ports).arg(head.admin.to_string()));
+    let key = std::fs::read_to_string(head.data_dir().join("admin.secret")).unwrap();
+    output_of(
+        Command::new(python)
+            .arg(script)
+            .args(ports)
+            .arg(head.admin.to_string())
+            .env("ADMIN_KEY", key.trim()),
+    );
     until("it has succeeded", || a.get("/api/v1/jobs/update")["executions"]["succeeded"] == 1);
     assert_eq!(a.list("things").iter().map(|it| &it["has_delta"]).collect::<Vec<_>>(), [false]);
 }

@@ -14,9 +14,9 @@ use crate::programs::{output_of, run};
 use crate::site::Site;
 use crate::time::{millis, until};
 
-const VIOLATIONS: &str = "verge_mesh_grant_violations_total";
+pub(super) const VIOLATIONS: &str = "verge_mesh_grant_violations_total";
 const PASSWORD: &str = "secret";
-const MUNICH: &str = "48.14,11.57,500";
+pub(super) const MUNICH: &str = "48.14,11.57,500";
 const PASING: &str = "48.15,11.55,500";
 const BERLIN: &str = "52.52,13.40,500";
 
@@ -31,7 +31,7 @@ rules = [
 ]
 "#;
 
-fn user(name: &str) -> Client {
+pub(super) fn user(name: &str) -> Client {
     Client::v5(name).with_user(name, PASSWORD)
 }
 
@@ -45,7 +45,7 @@ fn write_users(site: &Site, file: &str, names: &[&str]) {
 }
 
 /// The issuer of a new mesh with built-in users, an ACL file, shadows and a work queue.
-fn secured_desk(site: &Site) -> Node {
+pub(super) fn secured_desk(site: &Site) -> Node {
     let (mut desk, mesh) = (blank(site, "desk"), ports::free());
     output_of(&mut site.verge([
         "init",
@@ -77,19 +77,19 @@ fn secured_desk(site: &Site) -> Node {
     desk
 }
 
-fn unit_at(site: &Site, desk: &Node, name: &str, area: &str) -> Node {
+pub(super) fn unit_at(site: &Site, desk: &Node, name: &str, area: &str) -> Node {
     let token = desk.ctl(["join-token", name, "--area", area]);
     unit_with(site, desk, name, &token).with(["things.enabled=true"])
 }
 
-fn started(desk: &Node, unit: Node) -> Node {
+pub(super) fn started(desk: &Node, unit: Node) -> Node {
     let unit = unit.started();
     linked(&[desk, &unit]);
     unit
 }
 
 /// It admits the names in its own file, and lets them do anything.
-fn thief(site: &Site, desk: &Node) -> Node {
+pub(super) fn thief(site: &Site, desk: &Node) -> Node {
     write_users(site, "thief.users", &["office", "spy", "7", "8"]);
     let own = [
         "fleet.accept_config=false",
@@ -101,7 +101,7 @@ fn thief(site: &Site, desk: &Node) -> Node {
 }
 
 /// All that a client gets before the message `end`.
-fn received(client: &mut Client) -> Vec<String> {
+pub(super) fn received(client: &mut Client) -> Vec<String> {
     std::iter::repeat_with(|| client.next().text().to_owned())
         .take_while(|it| it != "end")
         .collect()

@@ -5,6 +5,7 @@ use serde_json::json;
 use super::contract::publish_during;
 use super::delta::rows;
 use super::{configured, connected, rule, send};
+use crate::client::Client;
 use crate::programs::{output_of, run};
 use crate::site::Site;
 use crate::time::until;
@@ -33,7 +34,7 @@ fn a_vehicle_leaves_every_table_and_the_dead_letters_while_others_report() {
         [count("messages"), count("t"), count("dead_letters")] == [Some(10), Some(6), Some(3)]
     });
 
-    let erase = |id| site.verge_cloud(["erase", "--lake", "lake", "--client-id", id]);
+    let erase = |id| site.verge_cloud(["erase", "--lake", "lake", "--name", id]);
     let last = publish_during(node.mqtt, 100, || {
         until("others report", || count("t") > Some(6));
         let said = output_of(&mut erase("car-1"));
@@ -42,6 +43,7 @@ fn a_vehicle_leaves_every_table_and_the_dead_letters_while_others_report() {
             "messages: 3 rows erased",
             "1 rows of others name it",
             "t: 2 rows erased",
+            "other rows of rules have no username",
             "Its bytes are gone from the lake ",
         ] {
             assert!(said.contains(part), "{said}");
@@ -67,4 +69,57 @@ fn a_vehicle_leaves_every_table_and_the_dead_letters_while_others_report() {
     output_of(erase("7").args(["--column", "vin"]));
     assert_eq!(count("t WHERE vin <> 'vehicle'"), Some(2));
     assert_eq!(cloud.list("dead-letters")[0]["row"], json!({"vin": "car-10", "n": "bad"}));
+}
+
+#[test]
+fn security_a_vehicle_goes_by_its_name_and_its_backlog_stays_out() {
+    let site = Site::new();
+    let rules = rule("r", "SELECT clientid, payload FROM 'up'", "{ type = 'sink', name = 'out' }");
+    let node = configured(&site, site.mesh_node("origin", "rsu", &[]), &rules)
+        .with([
+            "uplink.linger=20ms",
+            "uplink.select=#",
+            "auth.chain=[{ type = 'builtin' }]",
+            "settings.issuers=origin",
+        ])
+        .started();
+    let sink = "[[sinks]]\nname = 'out'\ntype = 'delta'\ntable = 't'\nlinger = '200ms'";
+    let mut cloud = configured(&site, site.cloud("cloud", &[&node]), sink)
+        .with(["lake.commit_interval=200ms"])
+        .started();
+    let report = |name: &str, client_id: &str| {
+        node.send("PUT", &format!("/api/v1/users/{name}"), &json!({"password": "right"}));
+        let mut car = Client::v5(client_id).with_user(name, "right");
+        car.connect(node.mqtt);
+        send(&mut car, "up", &json!({}));
+    };
+    let counts = || {
+        ["messages", "t"].map(|table| {
+            rows(&site, &format!("SELECT count(*) AS n FROM {table}"))[0]["n"].as_u64()
+        })
+    };
+    // The vehicle has also used the ClientId of another.
+    for (name, client_id) in
+        [("car-7", "tcu-0815"), ("car-7", "car-8"), ("car-8", "car-8"), ("fleet", "van-1")]
+    {
+        report(name, client_id);
+    }
+    until("all is stored", || counts() == [Some(4); 2]);
+    cloud.terminate();
+    report("car-7", "tcu-0815");
+    report("car-8", "car-8");
+
+    let erase = |name| site.verge_cloud(["erase", "--lake", "lake", "--name", name]);
+    let said = output_of(&mut erase("car-7"));
+    assert!(said.contains("2 rows without a username") && !said.contains("are gone"), "{said}");
+    assert_eq!(counts(), [Some(2), Some(3)]);
+    assert!(crate::programs::refusal_of(&mut erase("van-1"), 2).contains("--shared-login"));
+    output_of(erase("van-1").args(["--shared-login", "fleet"]));
+    cloud.start();
+    until("the other vehicle's backlog is stored", || counts() == [Some(2), Some(3)]);
+    assert_eq!(
+        rows(&site, "SELECT DISTINCT username FROM messages"),
+        json!([{"username": "car-8"}])
+    );
+    assert_eq!(rows(&site, "SELECT DISTINCT clientid FROM t"), json!([{"clientid": "car-8"}]));
 }

@@ -1,14 +1,16 @@
 //! Applies [grants](crate::grants) to links and frames.
 //!
-//! A node sends its own grant ahead of all else on every lane. A receiver therefore never judges a
-//! message by an older grant than the one under which it was acknowledged.
+//! A node sends its own grant and its permits ahead of all else on every lane. A receiver therefore never
+//! judges a message by older ones than those under which it was acknowledged.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use verge_model::{Millis, NodeKey, Now, Role};
+use verge_model::{ClientKey, Millis, NodeKey, Now, Role};
 
 use super::MeshCore;
+use crate::effects::Effects;
+use crate::grants::permits::PERMITS_PREFIX;
 use crate::grants::{Excess, GRANT_PREFIX, Grants, Violation, subject_of};
 use crate::output::{Lane, LinkKind, Output};
 use crate::settings::Setting;
@@ -25,8 +27,8 @@ const WILLS_PERIOD: std::time::Duration = std::time::Duration::from_millis(500);
 pub(super) struct Reviewed {
     version: u64,
     wills_due: Millis,
-    /// The frame with this node's grant.
-    own: Option<Bytes>,
+    /// The frames with this node's grant and permits, each with the issuer that has it anyway.
+    own: Vec<(Bytes, Option<NodeKey>)>,
 }
 
 impl MeshCore {
@@ -52,10 +54,11 @@ impl MeshCore {
             // Its confinement may have kept it from becoming a peer.
             self.review_topology();
         }
-        let own = self.settings.get(&format!("{GRANT_PREFIX}{}", self.own.node_id));
-        let own =
-            own.and_then(|grant| Some(LinkFrame::Grant(postcard::to_stdvec(grant).ok()?).encode()));
-        let is_new = std::mem::replace(&mut self.reviewed.own, own) != self.reviewed.own;
+        let own = self.own_frames();
+        let before = std::mem::replace(&mut self.reviewed.own, own);
+        let news = Vec::from_iter(
+            self.reviewed.own.iter().filter(|frame| !before.contains(frame)).cloned(),
+        );
         // The link of a revoked node ends anyway, and it is no offender.
         let admitted = self.greeted.iter().filter(|(peer, _)| !self.settings.is_revoked(**peer));
         let verdicts = admitted.map(|(peer, info)| (*peer, self.grants().review(info)));
@@ -64,8 +67,8 @@ impl MeshCore {
                 let via = self.fx.way(peer, kind).map(|way| way.via);
                 if verdict.is_err() || via.is_some_and(|via| !self.may_relay(via)) {
                     self.end_link(peer, kind, now);
-                } else if is_new {
-                    self.present_grant(peer, kind);
+                } else {
+                    present(&news, peer, kind, &mut self.fx);
                 }
             }
             if let Err(excess) = verdict {
@@ -81,17 +84,36 @@ impl MeshCore {
         }
         self.reviewed.wills_due = now + WILLS_PERIOD;
         let (grants, own) = (self.grants(), self.own.key());
+        let is_refused = |(client, topic): (&ClientKey, &str)| {
+            !grants.may_publish(own, Some(&client.author()), without_delay(topic))
+        };
         grants.set_has_draining_will(
-            grants.get(own).is_some_and(|it| !it.draining.is_empty())
-                && self.wills.own_topics().any(|topic| !grants.may_publish(own, topic)),
+            grants.is_draining(own) && self.wills.own_topics().any(is_refused),
         );
     }
 
     pub(super) fn present_grant(&mut self, peer: NodeKey, kind: LinkKind) {
-        let Some(frame) = &self.reviewed.own else { return };
-        for lane in Lane::ALL.into_iter().filter(|lane| lane.link() == kind) {
-            self.fx.send_encoded(peer, lane, frame.clone());
-        }
+        present(&self.reviewed.own, peer, kind, &mut self.fx);
+    }
+
+    fn own_frames(&self) -> Vec<(Bytes, Option<NodeKey>)> {
+        let grant = self.grants().get(self.own.key());
+        let issuers = grant
+            .and_then(|grant| grant.permits_after)
+            .map(|_| self.grants().all_permits().into_keys());
+        let permits = issuers
+            .into_iter()
+            .flatten()
+            .map(|issuer| (format!("{PERMITS_PREFIX}{issuer}"), Some(issuer.key())));
+        let keys =
+            [(format!("{GRANT_PREFIX}{}", self.own.node_id), None)].into_iter().chain(permits);
+        let frame = |(key, issuer): (String, _)| {
+            Some((
+                LinkFrame::Grant(postcard::to_stdvec(self.settings.get(&key)?).ok()?).encode(),
+                issuer,
+            ))
+        };
+        keys.filter_map(frame).collect()
     }
 
     #[cold]
@@ -99,6 +121,7 @@ impl MeshCore {
         let Ok(setting) = postcard::from_bytes::<Setting>(body) else { return };
         // A leaf cannot tell an outdated grant of a node that it does not know.
         let is_believed = self.settings.copies.is_none()
+            || setting.key.starts_with(PERMITS_PREFIX)
             || self.is_grant_source(peer)
             || subject_of(&setting.key).is_some_and(|node| node.key() == peer);
         if is_believed && self.settings.takes(&setting) {
@@ -187,10 +210,10 @@ impl MeshCore {
     /// Keeps only the Wills that their node may publish.
     pub(super) fn screen_wills(&self, peer: NodeKey, frame: &mut WillsFrame) {
         let (WillsFrame::Keep { wills, .. }, grants) = (frame, self.grants()) else { return };
-        for (_, will) in wills {
+        for (client, will) in wills {
             will.take_if(|it| {
                 let topic = &it.will.topic;
-                !grants.has_topic(peer, topic)
+                !grants.accepts(peer, Some(&client.author()), without_delay(topic))
                     && grants.refuses(
                         peer,
                         Violation::Message,
@@ -214,4 +237,18 @@ impl MeshCore {
                 && it.since.is_none_or(is_steady)
         })
     }
+}
+
+fn present(frames: &[(Bytes, Option<NodeKey>)], peer: NodeKey, kind: LinkKind, fx: &mut Effects) {
+    for (frame, _) in frames.iter().filter(|(_, issuer)| *issuer != Some(peer)) {
+        for lane in Lane::ALL.into_iter().filter(|lane| lane.link() == kind) {
+            fx.send_encoded(peer, lane, frame.clone());
+        }
+    }
+}
+
+/// The topic on which a Will is published in the end.
+fn without_delay(topic: &str) -> &str {
+    let delayed = topic.strip_prefix("$delayed/").and_then(|rest| rest.split_once('/'));
+    delayed.map_or(topic, |(_, topic)| topic)
 }

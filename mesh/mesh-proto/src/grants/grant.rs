@@ -35,6 +35,10 @@ pub struct Grant {
     /// Filters of the topics that it may read without a lease. `#` ends its confinement. Only its setting has them.
     #[serde(skip)]
     pub subscribe: Vec<String>,
+    /// If set, it also has the mesh's [permits](super::permits), without those retired up to this stamp. Otherwise
+    /// `publish` is all that it has. Only its setting has this.
+    #[serde(skip)]
+    pub permits_after: Option<u64>,
 }
 
 /// How a handshake exceeds a grant.
@@ -62,41 +66,48 @@ pub enum Excess {
 }
 
 impl Grant {
-    /// A grant without limits on area, hosts and topics.
+    /// A grant without limits on area and hosts. A unit has the mesh's permits, and a server all topics.
     #[must_use]
     pub fn new(role: Role, region: String) -> Self {
+        let is_unit = role == Role::Rsu;
         Self {
             role,
             region,
             area: None,
             hosts: Vec::new(),
-            publish: vec!["#".to_owned()],
+            publish: if is_unit { Vec::new() } else { vec!["#".to_owned()] },
             draining: Vec::new(),
             draining_areas: Vec::new(),
             draining_regions: Vec::new(),
             subscribe: Vec::new(),
+            permits_after: is_unit.then_some(0),
         }
     }
 
     /// The value of its setting.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut value = postcard::to_stdvec(self).expect("a vector can grow");
-        let lists = [&self.draining_regions, &self.subscribe];
-        let count = lists.iter().rposition(|it| !it.is_empty()).map_or(0, |last| last + 1);
-        for list in &lists[..count] {
-            value = postcard::to_extend(list, value).expect("a vector can grow");
-        }
-        value.into()
+        // A node that knows no permits must not drop what they allow, so it reads `#`.
+        let with_permits = self.permits_after.map(|stamp| (stamp, &self.publish));
+        let publish = with_permits.map_or(self.publish.clone(), |_| vec!["#".to_owned()]);
+        let parts = (
+            Self { publish, ..self.clone() },
+            &self.draining_regions,
+            &self.subscribe,
+            with_permits,
+        );
+        postcard::to_stdvec(&parts).expect("a vector can grow").into()
     }
 
     /// The inverse of [`Self::encode`].
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
-        // The zeros are empty lists, for a value that ends before those that drain.
-        let (grant, draining_regions, subscribe) =
-            postcard::from_bytes(&[value, &[0; 4]].concat()).ok()?;
-        Some(Self { draining_regions, subscribe, ..grant })
+        // The zeros are empty parts, for a value that ends before those that drain.
+        let (grant, draining_regions, subscribe, with_permits): (Self, _, _, Option<_>) =
+            postcard::from_bytes(&[value, &[0; 5]].concat()).ok()?;
+        let (permits_after, publish) = with_permits.unzip();
+        let publish = publish.unwrap_or(grant.publish);
+        Some(Self { publish, draining_regions, subscribe, permits_after, ..grant })
     }
 
     /// Lets the node deliver what it has acknowledged under `before`.
@@ -130,10 +141,22 @@ impl Grant {
         self.draining_regions.clear();
     }
 
-    /// Whether it limits the node's topics or area.
+    /// Whether its own filters or its area limit the node.
     #[must_use]
     pub fn limits_messages(&self) -> bool {
-        !self.has_all_topics() || self.area.is_some()
+        !(self.has_all_topics() || self.has_only_permits()) || self.area.is_some()
+    }
+
+    /// Whether it names no topics beyond the mesh's permits.
+    #[must_use]
+    pub fn has_only_permits(&self) -> bool {
+        self.permits_after.is_some() && self.publish.is_empty()
+    }
+
+    /// Whether it is a unit's and says `#`, which was the default, and no operator has chosen that since.
+    #[must_use]
+    pub fn is_unconfirmed(&self) -> bool {
+        self.role == Role::Rsu && self.permits_after.is_none() && self.has_all_topics()
     }
 
     /// Checks what a node says of itself.
@@ -188,6 +211,7 @@ impl Grant {
 
     pub(super) fn has_all_topics(&self) -> bool {
         self.publish.iter().any(|filter| filter == "#")
+            || self.has_only_permits() && self.reads_all_topics()
     }
 
     pub(super) fn reads_all_topics(&self) -> bool {

@@ -6,26 +6,31 @@
 #[doc(hidden)]
 pub mod confinement;
 mod grant;
+pub mod permits;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
+use verge_access::permit::{Author, Permit};
 use verge_model::{LatLon, NodeId, NodeKey, Role};
 
 use self::confinement::{CONFINEMENT_KEY, Confinement};
 pub use self::grant::{Excess, Grant};
+use self::permits::{PERMITS_PREFIX, Permits};
 use crate::settings::{REVOKED_NODE_PREFIX, Setting};
 use crate::{MEMBERS_MAX, NodeInfo};
 
 /// The start of a grant's key. The node's name follows.
 pub const GRANT_PREFIX: &str = "node-grant/";
 
-/// The start of a key that ends a node's [draining](Grant::draining). Its value is the grant's stamp, in big endian.
+/// The start of a key that ends a node's [draining](Grant::draining). Its value is the stamp of the grant, or of a later
+/// retirement of permits, in big endian.
 /// Signing the grant again instead could undo another issuer's change.
 pub const DRAINED_PREFIX: &str = "node-drained/";
 
@@ -100,9 +105,65 @@ struct Table {
     stamps: BTreeMap<NodeKey, (u64, Option<u64>)>,
     issuers: BTreeSet<NodeKey>,
     confinement: Arc<Confinement>,
+    permits: BTreeMap<NodeId, Permits>,
+    /// Those of all issuers: the current ones, and then the retired ones in the order of their stamps.
+    all_permits: Vec<(Permit, Option<u64>)>,
 }
 
 impl Table {
+    /// The permits that are in force for a grant, and with `is_accepting` those that its backlog may still need.
+    fn permits_of(
+        &self,
+        node: NodeKey,
+        grant: &Grant,
+        is_accepting: bool,
+    ) -> impl Iterator<Item = &Permit> {
+        let all = if grant.permits_after.is_some() { &self.all_permits[..] } else { &[] };
+        let counts = move |(_, retired_at): &&(Permit, Option<u64>)| {
+            retired_at.is_none_or(|at| is_accepting && at > self.drained(node, grant))
+        };
+        // Where the permissions set no limit, a grant's filters are the limit.
+        let names_topics = !grant.publish.is_empty();
+        all.iter()
+            .filter(counts)
+            .map(|(permit, _)| permit)
+            .filter(move |permit| !(names_topics && permit.is_open()))
+    }
+
+    /// The stamp up to which a node needs no retired permit.
+    fn drained(&self, node: NodeKey, grant: &Grant) -> u64 {
+        let confirmed = self.stamps.get(&node).and_then(|(_, drained)| *drained);
+        grant.permits_after.map_or(u64::MAX, |after| after.max(confirmed.unwrap_or(0)))
+    }
+
+    /// The stamp of the latest retirement of a permit, or 0.
+    fn retired_at(&self) -> u64 {
+        self.all_permits.last().and_then(|(_, at)| *at).unwrap_or(0)
+    }
+
+    /// The stamp that ends a node's draining, if it has any.
+    fn drain_stamp(&self, node: NodeKey) -> Option<u64> {
+        let (_, grant) = self.grants.get(&node)?;
+        let retired_at = Some(self.retired_at()).filter(|at| *at > self.drained(node, grant));
+        let granted_at = self.stamps.get(&node).filter(|_| grant.is_draining());
+        retired_at.max(granted_at.map(|(at, _)| *at))
+    }
+
+    fn apply_permits(&mut self, issuer: NodeId, value: Option<&[u8]>) {
+        match value.and_then(Permits::decode) {
+            Some(permits) => self.permits.insert(issuer, permits),
+            None => self.permits.remove(&issuer),
+        };
+        let current = self.permits.values().flat_map(|of| &of.current).map(|permit| (None, permit));
+        let retired = self
+            .permits
+            .values()
+            .flat_map(|of| &of.retired)
+            .map(|(permit, at)| (Some(*at), permit));
+        let all = BTreeSet::from_iter(current.chain(retired));
+        self.all_permits = all.into_iter().map(|(at, permit)| (permit.clone(), at)).collect();
+    }
+
     fn apply(&mut self, node: NodeId, setting: &Setting) {
         let (key, value) = (node.key(), setting.value.as_deref());
         let (granted, drained) = self.stamps.entry(key).or_default();
@@ -141,6 +202,10 @@ impl Grants {
             self.table.write().confinement = Arc::new(value.unwrap_or_default());
             // Those that still offend are named again.
             self.offenders.lock().clear();
+            return self.changed();
+        }
+        if let Some(Ok(issuer)) = setting.key.strip_prefix(PERMITS_PREFIX).map(str::parse) {
+            self.table.write().apply_permits(issuer, setting.value.as_deref());
             return self.changed();
         }
         let Some(node) = subject_of(&setting.key) else { return };
@@ -241,32 +306,76 @@ impl Grants {
 
     /// Whether a node may relay, decommission, and pass on other nodes' messages.
     pub fn is_regional(&self, node: NodeKey) -> bool {
-        self.holds(node, |_, grant| grant.role == Role::Regional)
+        self.holds(node, |grant| grant.role == Role::Regional)
     }
 
     /// Whether a node may originate messages on any topic.
     pub fn has_all_topics(&self, node: NodeKey) -> bool {
-        self.holds(node, |_, grant| grant.has_all_topics())
+        self.is_unlimited(node, false)
     }
 
-    /// Whether a node may originate messages on a topic. Its own system topics are always granted.
-    pub fn may_publish(&self, node: NodeKey, topic: &str) -> bool {
-        let broker = || topic.strip_prefix("$SYS/brokers/")?.split('/').next();
-        self.holds(node, |name, grant| grant.has_topic(topic) || broker() == Some(name.as_str()))
+    /// Whether its messages on any topic are accepted, also by a permit that it is still draining.
+    pub fn accepts_all_topics(&self, node: NodeKey) -> bool {
+        self.is_unlimited(node, true)
     }
 
-    /// Whether a node's message on a topic is accepted: it may publish there, or is still draining it.
-    pub fn has_topic(&self, node: NodeKey, topic: &str) -> bool {
-        self.may_publish(node, topic) || self.holds(node, |_, grant| grant.drains(topic))
+    /// Whether a node may originate a message. Its own system topics are always granted. State that it passes on may
+    /// have no `author`.
+    pub fn may_publish(&self, node: NodeKey, author: Option<&str>, topic: &str) -> bool {
+        self.allows(node, author, topic, false)
     }
 
-    /// The nodes that are [draining](Grant::draining), each with the stamp of its grant.
+    /// Whether a node's message is accepted: it may publish that, or is still draining what it could.
+    pub fn accepts(&self, node: NodeKey, author: Option<&str>, topic: &str) -> bool {
+        self.allows(node, author, topic, true)
+    }
+
+    /// Whether a unit with the default grant may publish a message.
+    pub fn permits(&self, author: &str, topic: &str) -> bool {
+        let (table, author) = (self.table.read(), Some(Author::parse(author)));
+        table.permits.values().flat_map(|of| &of.current).any(|permit| permit.allows(author, topic))
+    }
+
+    /// Whether a retired permit allows a message.
+    pub fn was_permitted(&self, author: Option<&str>, topic: &str) -> bool {
+        let (table, author) = (self.table.read(), author.map(Author::parse));
+        table
+            .permits
+            .values()
+            .flat_map(|of| &of.retired)
+            .any(|(permit, _)| permit.allows(author, topic))
+    }
+
+    /// The permits of each issuer.
+    pub fn all_permits(&self) -> BTreeMap<NodeId, Permits> {
+        self.table.read().permits.clone()
+    }
+
+    /// The stamp of the latest retirement of a permit, or 0.
+    pub fn retired_at(&self) -> u64 {
+        self.table.read().retired_at()
+    }
+
+    /// The stamps up to which all units, and any unit, need no retired permit.
+    pub fn drained_stamps(&self) -> RangeInclusive<u64> {
+        let table = self.table.read();
+        let units = table.grants.iter().filter(|(_, (_, grant))| grant.permits_after.is_some());
+        let stamps = units.map(|(node, (_, grant))| table.drained(*node, grant));
+        stamps.clone().min().unwrap_or(u64::MAX)..=stamps.max().unwrap_or(0)
+    }
+
+    /// The nodes that are [draining](Grant::draining) their grant or retired permits, each with the stamp that ends it.
     pub fn draining(&self) -> BTreeMap<NodeId, u64> {
         let table = self.table.read();
-        let draining = table.grants.iter().filter(|(_, (_, grant))| grant.is_draining());
-        draining
-            .filter_map(|(key, (node, _))| Some((node.clone(), table.stamps.get(key)?.0)))
-            .collect()
+        let draining = |(key, (node, _)): (&NodeKey, &(NodeId, Grant))| {
+            Some((node.clone(), table.drain_stamp(*key)?))
+        };
+        table.grants.iter().filter_map(draining).collect()
+    }
+
+    /// Whether a node is among those.
+    pub fn is_draining(&self, node: NodeKey) -> bool {
+        self.table.read().drain_stamp(node).is_some()
     }
 
     /// Whether a Will waits at this node on a topic that it is draining.
@@ -280,16 +389,15 @@ impl Grants {
 
     /// Whether a node may raise a warning at a position.
     pub fn may_warn(&self, node: NodeKey, at: LatLon) -> bool {
-        self.holds(node, |_, grant| grant.covers(at))
+        self.holds(node, |grant| grant.covers(at))
     }
 
     /// Whether a node's warning is accepted: it may raise it, or is still draining that area. The position is
     /// computed only if the node has an area.
     pub fn covers(&self, node: NodeKey, at: impl FnOnce() -> Option<LatLon>) -> bool {
-        self.holds(node, |_, grant| grant.area.is_none())
-            || at().is_none_or(|at| {
-                self.holds(node, |_, grant| grant.covers(at) || grant.drains_at(at))
-            })
+        self.holds(node, |grant| grant.area.is_none())
+            || at()
+                .is_none_or(|at| self.holds(node, |grant| grant.covers(at) || grant.drains_at(at)))
     }
 
     /// Counts a violation. Returns whether it is refused.
@@ -357,11 +465,40 @@ impl Grants {
         table.grants.get(&info.key()).ok_or(Excess::Missing)?.1.check_info(info)
     }
 
-    fn holds(&self, node: NodeKey, test: impl FnOnce(&NodeId, &Grant) -> bool) -> bool {
+    // `make bench-permits` finds it by name.
+    #[inline(never)]
+    fn allows(&self, node: NodeKey, author: Option<&str>, topic: &str, is_accepting: bool) -> bool {
+        let broker = || topic.strip_prefix("$SYS/brokers/")?.split('/').next();
+        self.holds_in(node, |table, name, grant| {
+            grant.has_topic(topic)
+                || {
+                    let author = author.map(Author::parse);
+                    table
+                        .permits_of(node, grant, is_accepting)
+                        .any(|permit| permit.allows(author, topic))
+                }
+                || is_accepting && grant.drains(topic)
+                || broker() == Some(name.as_str())
+        })
+    }
+
+    fn is_unlimited(&self, node: NodeKey, is_accepting: bool) -> bool {
+        let is_whole = |permit: &Permit| permit.is_open() && permit.except.is_empty();
+        self.holds_in(node, |table, _, grant| {
+            grant.has_all_topics() || table.permits_of(node, grant, is_accepting).any(is_whole)
+        })
+    }
+
+    fn holds(&self, node: NodeKey, test: impl FnOnce(&Grant) -> bool) -> bool {
+        self.holds_in(node, |_, _, grant| test(grant))
+    }
+
+    #[inline]
+    fn holds_in(&self, node: NodeKey, test: impl FnOnce(&Table, &NodeId, &Grant) -> bool) -> bool {
         !self.is_active() || {
             let table = self.table.read();
             table.issuers.contains(&node)
-                || table.grants.get(&node).is_some_and(|(name, grant)| test(name, grant))
+                || table.grants.get(&node).is_some_and(|(name, grant)| test(&table, name, grant))
         }
     }
 

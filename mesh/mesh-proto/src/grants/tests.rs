@@ -60,7 +60,7 @@ fn security_a_handshake_beyond_its_grant_is_counted_and_refused_only_under_enfor
 #[test]
 fn a_unit_has_its_filters_and_its_own_system_topics() {
     let topics = ["car/7/state", "$SYS/brokers/rsu-1/x", "$SYS/brokers/desk/x", "cmd/7"];
-    let granted = topics.map(|topic| grants(true).has_topic(unit().key(), topic));
+    let granted = topics.map(|topic| grants(true).accepts(unit().key(), None, topic));
     assert_eq!(granted, [true, true, false, false]);
     assert!(!grants(true).is_regional(unit().key()));
 }
@@ -96,19 +96,25 @@ fn earlier_topics_and_areas_are_accepted_until_that_grant_is_drained_in_any_orde
     ] {
         let (grants, node) = (grants(true), unit().key());
         settings.into_iter().for_each(|it| grants.apply(it));
-        assert_eq!(grants.has_topic(node, "car/7/state"), is_accepted);
+        assert_eq!(grants.accepts(node, None, "car/7/state"), is_accepted);
         assert_eq!(grants.covers(node, || Some(edge)), is_accepted);
         assert!(
             !grants.may_warn(node, edge) && !grants.covers(node, || LatLon::new(49.0, 11.0).ok())
         );
         assert_eq!(grants.draining().is_empty(), !is_accepted);
-        assert!(!grants.may_publish(node, "car/7/state") && !grants.has_topic(node, "cmd/7"));
+        assert!(
+            !grants.may_publish(node, None, "car/7/state") && !grants.accepts(node, None, "cmd/7")
+        );
     }
 }
 
 #[test]
 fn a_grant_that_ends_before_its_last_field_is_read() {
-    assert_eq!(Grant::decode(grant().encode().split_last().unwrap().1), Some(grant()));
+    let released = Grant { permits_after: None, ..grant() };
+    let whole = released.encode();
+    for missing in 1..=2 {
+        assert_eq!(Grant::decode(&whole[..whole.len() - missing]), Some(released.clone()));
+    }
 }
 
 #[test]
@@ -139,7 +145,59 @@ fn the_same_or_a_wider_area_does_not_drain() {
 #[test]
 fn the_filters_to_read_follow_all_that_an_earlier_release_decodes() {
     let reading = Grant { subscribe: vec!["map/#".into()], ..grant() };
-    assert!(reading.encode().starts_with(&grant().encode()));
+    // An earlier release reads `#` in place of permits, and stops before the filters to read.
+    let earlier = Grant { permits_after: None, publish: vec!["#".into()], ..grant() }.encode();
+    assert!(reading.encode().starts_with(&earlier[..earlier.len() - 2]));
     assert_eq!(Grant::decode(&reading.encode()), Some(reading));
     assert!(grants(false).confines(unit().key()) && !grants(true).enforces_leases());
+}
+
+#[test]
+fn security_a_withdrawn_permit_is_accepted_only_for_the_backlog() {
+    use verge_access::permit::{Holder, NAME};
+    let (grants, node, author) = (grants(true), unit().key(), Some("c\0car"));
+    let apply = |key: &str, stamp, value| {
+        let (issuer, (certificates, signature)) = ("desk".parse().unwrap(), <_>::default());
+        grants.apply(&Setting {
+            key: key.into(),
+            stamp,
+            issuer,
+            value: Some(value),
+            certificates,
+            signature,
+        });
+    };
+    let judge =
+        |topic| (grants.may_publish(node, author, topic), grants.accepts(node, author, topic));
+    let mut permits = Permits::default();
+    permits.replace(vec![Permit::new(Holder::Anyone, format!("old/{NAME}"))], 2, 0);
+    apply("permits/desk", 2, permits.encode());
+    assert_eq!(
+        [judge("old/car"), judge("old/van"), judge("car/1/state")],
+        [(true, true), (false, false), (true, true)]
+    );
+    assert!(grants.draining().is_empty());
+
+    permits.replace(vec![Permit::new(Holder::Anyone, "new")], 3, 0);
+    apply("permits/desk", 3, permits.encode());
+    assert_eq!([judge("old/car"), judge("new")], [(false, true), (true, true)]);
+    assert!(grants.draining().into_values().eq([3]));
+    apply("node-drained/rsu-1", 4, 3_u64.to_be_bytes().to_vec().into());
+    assert_eq!(judge("old/car"), (false, false));
+    assert!(grants.draining().is_empty());
+
+    // Open permissions leave a grant's filters as its limit.
+    permits.replace(vec![Permit::new(Holder::Anyone, "#")], 5, 3);
+    apply("permits/desk", 5, permits.encode());
+    assert_eq!(judge("any"), (false, false));
+    apply("node-grant/rsu-1", 6, Grant::new(Role::Rsu, "south".into()).encode());
+    assert!(grants.has_all_topics(node));
+}
+
+#[test]
+fn a_node_without_permits_reads_all_topics_in_a_grant_that_has_them() {
+    assert_eq!(Grant::decode(&grant().encode()), Some(grant()));
+    assert_eq!(postcard::from_bytes::<Grant>(&grant().encode()).unwrap().publish, ["#"]);
+    let earlier = Grant { publish: vec!["#".into()], permits_after: None, ..grant() };
+    assert!(Grant::decode(&postcard::to_stdvec(&earlier).unwrap()).unwrap().is_unconfirmed());
 }

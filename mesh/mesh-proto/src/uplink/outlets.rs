@@ -170,11 +170,11 @@ mod tests {
         o.handle_link_up(EAST, NOW);
         o.handle_link_up(WEST, NOW);
         ack(&mut o, EAST, 8);
-        assert_eq!(trims(&mut o), []);
+        assert_eq!(trims(&mut o), [0_u64; 0]);
         ack(&mut o, WEST, 5);
         assert_eq!(trims(&mut o), [5]);
         ack(&mut o, WEST, 5);
-        assert_eq!(trims(&mut o), [], "nothing is trimmed twice");
+        assert_eq!(trims(&mut o), [0_u64; 0], "nothing is trimmed twice");
         ack(&mut o, WEST, 9);
         assert_eq!(trims(&mut o), [8]);
     }

@@ -6,10 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use verge_model::internal::personal::{CopyEvent, Group, Kind, Lease, SETTING_KEY_BYTES_MAX};
 
 use super::{Directory, User, from_json};
 use crate::Credential;
+use crate::mark::Stamp;
 use crate::policy::{Policy, Question, Source};
 
 /// What a policy asks for a client whose entries are not known.
@@ -18,6 +20,7 @@ pub const QUESTION: Question = Question { source: u64::MAX, request: None };
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     leases: BTreeMap<String, Weak<Lease>>,
+    pins: BTreeMap<String, Weak<Pin>>,
     complete: BTreeSet<Kind>,
     is_served: bool,
     /// Until then the node has all entries, and this is being filled.
@@ -36,11 +39,11 @@ impl Leases {
     }
 }
 
-impl Credential for Leases {
-    fn withdrawn(&self) -> Option<&'static str> {
-        None
-    }
-}
+impl Credential for Leases {}
+
+/// Keeps a user at a leaf for a message that outlives its connection, also if the copy is not loaded yet.
+#[derive(Debug, Default)]
+pub struct Pin(Mutex<Option<Arc<Lease>>>);
 
 /// The entries that are needed for something.
 #[derive(Debug, Clone, Copy)]
@@ -96,6 +99,9 @@ impl Directory {
                 let is_change = change(&mut |copies| {
                     let is_of_complete =
                         Kind::of(&key).is_some_and(|(kind, _)| copies.complete.contains(&kind));
+                    if let Some(pin) = copies.pins.get(&key).and_then(Weak::upgrade) {
+                        *pin.0.lock() = lease.upgrade();
+                    }
                     let was_known = copies.leases.insert(key.clone(), lease.clone()).is_some();
                     was_known
                         || is_of_complete && value.as_deref().is_some_and(|it| is_of_kind(&key, it))
@@ -103,7 +109,10 @@ impl Directory {
                 applied.map(|()| is_change)
             }
             CopyEvent::Dropped(key) => {
-                change(&mut |copies| copies.leases.remove(&key).is_some());
+                change(&mut |copies| {
+                    copies.pins.remove(&key);
+                    copies.leases.remove(&key).is_some()
+                });
                 // A decision may be cached for a client without a lease, and no change would end it now.
                 self.apply(&key, None).map(|()| true)
             }
@@ -118,6 +127,26 @@ impl Directory {
                 Ok(true)
             }
             CopyEvent::InForce(false) => Ok(self.inner.write().copies.take().is_some()),
+        }
+    }
+
+    /// At a leaf, keeps a user's copy current for as long as the result is held.
+    #[must_use]
+    pub fn pin(&self, name: &str) -> Option<Arc<Pin>> {
+        let (mut inner, key) = (self.inner.write(), Kind::User.key(name));
+        let Copies { leases, pins, .. } = inner.copies.as_mut()?;
+        pins.get(&key).and_then(Weak::upgrade).or_else(|| {
+            let pin = Arc::new(Pin(Mutex::new(leases.get(&key).and_then(Weak::upgrade))));
+            pins.insert(key, Arc::downgrade(&pin));
+            Some(pin)
+        })
+    }
+
+    /// Whether a user is known to have no password with this stamp. A leaf without a copy does not know.
+    pub(crate) fn has_withdrawn(&self, name: &str, stamp: Stamp) -> bool {
+        match self.user(name) {
+            Some(user) => user.password.as_ref().is_none_or(|hash| hash.stamp() != stamp),
+            None => self.lease(Need::Password(name)).is_ok(),
         }
     }
 
@@ -229,6 +258,20 @@ mod tests {
             directory.lease(Need::Password("u")).is_ok()
         });
         assert_eq!(Vec::from_iter(known), [true, false, true]);
+    }
+
+    #[test]
+    fn a_pinned_user_stays_and_its_withdrawal_is_known() {
+        let (directory, lease) = (leaf().directory, Arc::<Lease>::default());
+        let (pin, stamp) = (directory.pin("u"), Stamp::of(&[b"old"]));
+        assert!(!directory.has_withdrawn("u", stamp));
+        let known =
+            CopyEvent::Known { key: "user/u".into(), value: None, lease: Arc::downgrade(&lease) };
+        directory.take_copy(known).unwrap();
+        assert!(directory.has_withdrawn("u", stamp));
+        assert_eq!(Arc::strong_count(&lease), 2);
+        drop(pin);
+        assert_eq!(Arc::strong_count(&lease), 1);
     }
 
     #[test]

@@ -37,6 +37,7 @@ use self::name::UserName;
 use self::scram::{ClientFirst, Exchange, ScramError};
 use self::users::Users;
 use self::verifier::{KEY_BYTES, SALT_BYTES, Verifier};
+use crate::mark::Stamp;
 
 /// Bytes of a server's nonce: more than can be guessed.
 const NONCE_BYTES: usize = 18;
@@ -112,10 +113,10 @@ impl Authn {
         self.cache.lock().clear();
     }
 
-    /// Whether there is a user of this prepared name.
+    /// The stamp of the password of the user with this prepared name, if there is one.
     #[must_use]
-    pub fn has_user(&self, name: &str) -> bool {
-        self.users.read().contains(name)
+    pub fn stamp_of(&self, name: &str) -> Option<Stamp> {
+        self.users.read().stamp_of(name)
     }
 
     /// Begins a SCRAM exchange, and writes the server's first message.

@@ -23,6 +23,7 @@ use thiserror::Error;
 use super::name::{self, UserName};
 use super::verifier::{ITERATIONS_DEFAULT, KEY_BYTES, SCHEME, Verifier, VerifierError};
 use crate::hash::PasswordHash;
+use crate::mark::Stamp;
 
 /// Most users of a file: some hundred megabytes of memory. Larger fleets have certificates.
 const USERS_MAX: usize = 1_000_000;
@@ -122,6 +123,13 @@ impl Users {
         self.iterations.get_or_insert(verifier.iterations.get());
         self.imported.remove(&name);
         self.verifiers.insert(name, Arc::new(verifier));
+    }
+
+    /// The stamp of the password of the user with this prepared name.
+    #[must_use]
+    pub fn stamp_of(&self, name: &str) -> Option<Stamp> {
+        let own = self.verifiers.get(name).map(|verifier| Stamp::of(&[&verifier.server_key]));
+        own.or_else(|| Some(self.imported.get(name)?.0.stamp()))
     }
 
     /// The text of a file with these users, sorted by name.

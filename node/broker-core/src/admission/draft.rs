@@ -42,6 +42,7 @@ impl Draft {
         let &Self { ref topic, ref payload, qos, retain, .. } = self;
         Publication {
             origin,
+            author: Some(&*self.publisher).filter(|author| !author.is_empty()),
             named: topic.as_str(),
             mounted: None,
             payload,

@@ -24,6 +24,8 @@ use crate::shared::NodeShared;
 #[derive(Debug)]
 pub(crate) struct Publication<'a> {
     pub(crate) origin: Origin,
+    /// Of a message that is no PUBLISH, if it has one.
+    pub(crate) author: Option<&'a str>,
     /// The topic as its publisher knows it: rewritten, and without `$delayed/SECONDS/`.
     pub(crate) named: &'a str,
     /// Set by [`admit`] if the publisher has a mountpoint.
@@ -122,7 +124,7 @@ impl Admitted {
 pub(crate) enum Refusal {
     #[error("the payload is larger than the listener accepts")]
     TooLarge,
-    #[error("its publisher is banned")]
+    #[error("its publisher is banned, or its credential withdrawn")]
     Banned,
     #[error("the queues of its realm are full")]
     Quota,
@@ -234,7 +236,9 @@ fn check(
         }
         Policy::Grant => {
             let shared = applicant.shared();
-            if shared.grants.is_enforced() && !shared.is_granted_topic(publication.topic()) {
+            if shared.grants.is_enforced()
+                && !shared.is_granted_topic(publication.author, publication.topic())
+            {
                 return Err(Refusal::NotGranted);
             }
         }

@@ -65,7 +65,7 @@ impl Component for Things {
         let grants = &shared.grants;
         match !grants.is_active()
             || grants.is_regional(peer)
-            || grants.has_topic(peer, &grant_topic(thing))
+            || grants.accepts(peer, None, &grant_topic(thing))
         {
             true => true,
             false if is_own => !grants.refuses(

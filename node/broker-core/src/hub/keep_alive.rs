@@ -139,7 +139,7 @@ impl Hub {
             Ok(Frame::Set(mut path, bulk))
                 if path.nodes.len() < HOPS_MAX
                     && bulk.wishes.len() <= BULK_ENTRIES_MAX
-                    && (!grants.is_enforced() || grants.may_publish(peer, BULK_TOPIC)) =>
+                    && (!grants.is_enforced() || grants.may_publish(peer, None, BULK_TOPIC)) =>
             {
                 path.nodes.push(peer);
                 self.spread_bulk(&path, &bulk);

@@ -272,7 +272,14 @@ impl Hub {
             self.shared.counters.bad_frame(1);
             return;
         }
-        if !crate::origin_check::accepts_retained(&self.shared, peer, record.node, topic.as_str()) {
+        let author = message.as_ref().map(|message| &*message.publisher);
+        if !crate::origin_check::accepts_retained(
+            &self.shared,
+            peer,
+            record.node,
+            author,
+            topic.as_str(),
+        ) {
             return;
         }
         let (stamp, node, extent) = (record.stamp, record.node, record.extent);

@@ -151,6 +151,17 @@ impl NodeShared {
         self.leases.table().rights.current(self).common.covers("#", false, false)
     }
 
+    /// Whether a client is of the back office, which a confined unit does not serve.
+    pub fn is_of_back_office(&self, client: &verge_model::ClientKey, mountpoint: &str) -> bool {
+        self.leases
+            .table()
+            .rights
+            .current(self)
+            .reach(client, mountpoint, &[])
+            .back_office
+            .is_some()
+    }
+
     /// The filters that every leaf may read, because only a login tells which part of them is a client's.
     #[doc(hidden)]
     pub fn vague_filters(&self) -> Vec<String> {

@@ -86,6 +86,7 @@ use verge_mesh_proto::RouteHead;
 use verge_model::{ClientKey, MessageId, NodeKey, Now};
 
 use self::access::authorize::Authorizer;
+pub use self::access::authorize::BEYOND_GRANT;
 pub use self::access::capabilities as terms;
 use self::access::quota::Tenants;
 use self::api::{ConnId, ConnectionInfo, HubMail, Output, SessionNo, ShardConfig};

@@ -31,11 +31,9 @@ use crate::shard::session::Session;
 use crate::shard::turn::Effect;
 use crate::shared::NodeShared;
 use crate::things::{
-    CLIENT_BYTES_MAX, Input, NODE_BYTES_MAX, REQUEST_BYTES, Requester, Waiter, without_sdk_metrics,
+    CLIENT_BYTES_MAX, Input, NODE_BYTES_MAX, REQUEST_BYTES, Requester, SENDER, Waiter,
+    without_sdk_metrics,
 };
-
-/// The `clientid` of the node's messages in rules.
-const SENDER: &str = "$things";
 
 /// An older answer about jobs may be outdated, and its thing is told anew when it connects.
 const ANSWER_EXPIRY_SECS: u32 = 60;

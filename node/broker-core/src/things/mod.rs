@@ -21,7 +21,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use verge_mesh_proto::settings::Setting;
-use verge_model::NodeKey;
+use verge_model::internal::RULE_PRINCIPAL;
+use verge_model::{NodeKey, Principal};
 use verge_things::view::Overview;
 use verge_things::{Answer, Members, Request, Reserved, SETTING_PREFIX, grant_topic};
 
@@ -32,6 +33,9 @@ pub(crate) use self::unattended::Unattended;
 use crate::components::{Inbound, Peer};
 pub use crate::released::ThingMail;
 use crate::shared::NodeShared;
+
+/// The `clientid` of the node's messages in rules.
+pub const SENDER: &str = "$things";
 
 /// What the unanswered requests of a client, and those of all clients, may cost. The same holds once more
 /// for those of a thing, and of all things, that no client waits for.
@@ -158,15 +162,24 @@ impl ThingService {
 
 impl NodeShared {
     /// Whether this node's grant has a topic; for a request, all topics of its thing.
-    pub(crate) fn is_granted_topic(&self, topic: &str) -> bool {
-        self.grants.may_publish(self.node, topic)
+    pub(crate) fn is_granted_topic(&self, author: Option<&str>, topic: &str) -> bool {
+        // A rule runs for a moment after its permit is retired, and nobody can be told of a refusal.
+        let is_of_rule = || {
+            author.is_some_and(|author| Principal::of_author(author).1.name == Some(RULE_PRINCIPAL))
+        };
+        let is_in_retired_permit = || {
+            is_of_rule()
+                && self.grants.accepts(self.node, author, topic)
+                && self.grants.was_permitted(author, topic)
+        };
+        (self.grants.may_publish(self.node, author, topic) || is_in_retired_permit())
             && self.things.requested_by(topic).is_none_or(|it| self.is_granted_thing(&it))
     }
 
     /// Whether other nodes take this one's changes of a thing.
     #[must_use]
     pub fn is_granted_thing(&self, thing: &str) -> bool {
-        !self.grants.is_enforced() || self.grants.may_publish(self.node, &grant_topic(thing))
+        !self.grants.is_enforced() || self.grants.may_publish(self.node, None, &grant_topic(thing))
     }
 }
 

@@ -174,7 +174,7 @@ impl AddedBridge {
     fn check(&self, section: &BridgeSection) -> Result<(), Fault> {
         let scheme = |url: &str| url.parse::<Address>().ok().map(|it| it.scheme);
         match self.fallback_urls.iter().find(|it| scheme(it) != scheme(&section.url)) {
-            Some(url) => Err(Fault::Fallback(url.clone())),
+            Some(url) => Err(Fault::Fallback(crate::secrets::shown_url(url))),
             None if self.fallback_urls.len() > LIST_MAX => Err(Fault::TooMany("fallback_urls")),
             None => Ok(()),
         }

@@ -60,7 +60,7 @@ fn url(text: &str, schemes: &'static [&'static str]) -> Result<(), String> {
     verge_connect::url::check(text, schemes).map_err(|cause| format!("url: {cause}"))
 }
 
-/// No key can put a secret into these URLs, so their query may hold one.
+/// The query of such a URL may hold a secret.
 fn endpoint(text: &str) -> Result<(), String> {
     verge_connect::url::check_endpoint(text, &["http", "https"])
         .map_err(|cause| format!("url: {cause}"))

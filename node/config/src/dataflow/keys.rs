@@ -28,7 +28,7 @@ pub(crate) const KEYS: &[(&str, Kind, &str)] = &[
     ("webhooks.method", Choice(&["post", "put"]), "request method"),
     ("webhooks.headers", Map, "request headers, with placeholders"),
     ("webhooks.body", Text, "request body, with placeholders"),
-    ("webhooks.secret_file", Text, "file whose first line is the value of ${secret} in headers"),
+    ("webhooks.secret_file", Text, "file whose first line is the value of ${secret} in url, headers and body"),
     ("webhooks.secret_env", Text, "environment variable that holds it instead"),
     ("webhooks.ca_file", Text, "CA certificates of the server, in place of the system's"),
     ("webhooks.timeout", Duration, "time for one request"),

@@ -96,6 +96,8 @@ fn backend(list: &str, entry: &BackendSection, config: &Config) -> Result<(), St
         .is_some_and(|it| it.is_empty() || !is_valid_part(it) || it.contains(['/', '+', '#']))
     {
         ".realm: expected a name without /, + or #"
+    } else if entry.realm.as_deref().is_some_and(|realm| realm.contains("${")) {
+        ".realm: takes no placeholder: give each realm a link of its own"
     } else if !entry.audience.is_empty() && entry.verify_claims.contains_key("aud") {
         ": set audience or verify_claims.aud, not both"
     } else if !(1..=POOL_SIZE_MAX).contains(&entry.pool_size) {

@@ -15,6 +15,7 @@ const BOTH: &[&str] = &BACKEND_LISTS;
 const ANY: &[BackendKind] = &[];
 const REMOTE: &[BackendKind] = &[Http, Postgres, Mysql, Redis, Ldap];
 const WITH_SECRET: &[BackendKind] = &[Jwt, Http, Postgres, Mysql, Redis, Ldap];
+const WITH_CA: &[BackendKind] = &[Certificate, Jwt, Http, Postgres, Mysql, Redis, Ldap];
 const DATABASE: &[BackendKind] = &[Postgres, Mysql, Redis];
 
 /// A key: its name, its lists, its types (none for all), its kind and its explanation.
@@ -47,7 +48,7 @@ const KEYS: &[Key] = &[
     ("leeway", &[CHAIN], &[Jwt], Duration, "tolerance for nbf and exp; if not set, 60s for nbf and none for exp"),
     ("name_field", &[CHAIN], REMOTE, Text, "column, attribute or response field with the client's stored name"),
     ("url", BOTH, REMOTE, Text, "address of the server, without a password"),
-    ("ca_file", BOTH, WITH_SECRET, Text, "CA certificates of the server, in place of the system's; makes a database connection use TLS"),
+    ("ca_file", BOTH, WITH_CA, Text, "CA certificates of the server, in place of the system's, which makes a database connection use TLS; certificate: those among tls.client_ca whose clients it allows"),
     ("method", BOTH, &[Http], Choice(&["get", "post"]), "request method"),
     ("headers", BOTH, &[Http], Map, "request headers, with placeholders"),
     ("body", BOTH, &[Http], Map, "fields of the request, with placeholders; by default the usual ones"),

@@ -30,7 +30,7 @@ export function grantTable(after) {
       { title: 'Region', cell: (it) => it.grant.region, sort: (it) => it.grant.region },
       { title: 'Area', cell: ({ grant }) => (grant.area ? code(grant.area) : 'anywhere') },
       { title: 'Hosts', cell: (it) => lines(it.grant.hosts, 'any') },
-      { title: 'May publish on', cell: (it) => publishable(it.grant) },
+      { title: 'May publish on', cell: publishable },
       { title: 'Also reads', cell: (it) => lines(it.grant.subscribe ?? [], '') },
       {
         title: 'Draining',
@@ -134,9 +134,9 @@ function askEdit({ node_id: node, grant }, after) {
   });
 }
 
-/** @param {Grant} grant */
-function publishable({ role, publish }) {
-  if (role !== 'rsu' || publish.includes('#')) return lines(publish, 'nothing');
+/** @param {NodeGrant} granted */
+function publishable({ has_permits: hasPermits, grant: { publish } }) {
+  if (!hasPermits || publish.includes('#')) return lines(publish, 'nothing');
   return [h('div', {}, 'what its clients may'), ...publish.map((it) => h('div', {}, code(it)))];
 }
 

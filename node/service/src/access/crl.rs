@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use verge_access::Permission;
 use verge_config::Config;
+use verge_config::secrets::shown_url;
 use verge_connect::web;
 use verge_mesh::Links;
 use verge_mesh::pem::{self, Setting};
@@ -119,8 +120,9 @@ impl CrlWatch {
             this.is_due |= kept.is_ok();
             let mut download = Download { url: url.clone(), path, lists: kept.unwrap_or_default() };
             if download.lists.is_empty() {
-                download.lists =
-                    download.fetch(check).map_err(|it| format!("{urls_key}: {url}: {it}"))?;
+                download.lists = download
+                    .fetch(check)
+                    .map_err(|cause| format!("{urls_key}: {}: {cause}", shown_url(url)))?;
             }
             this.downloads.push(download);
         }
@@ -153,7 +155,7 @@ impl CrlWatch {
                 match web::blocking(move || download.fetch(&check)).await {
                     Ok(lists) => self.downloads[at].lists = lists,
                     Err(cause) => {
-                        let (key, url) = (self.urls_key, self.downloads[at].url.as_str());
+                        let (key, url) = (self.urls_key, shown_url(&self.downloads[at].url));
                         tracing::warn!(
                             key,
                             url,

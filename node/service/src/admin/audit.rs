@@ -4,16 +4,28 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use axum::http::StatusCode;
 use parking_lot::Mutex;
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 use serde::Serialize;
 use verge_config::security::AdminRole;
+
+use super::page::ApiError;
 
 /// Size at which the file is renamed to `NAME.1`, which replaces the previous one.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// How much of the log's end the API shows.
 const SHOWN_BYTES_MAX: u64 = 512 << 10;
+
+/// Disk space that is set aside for later lines, so that a node with a full disk can be repaired.
+const RESERVE_BYTES: u64 = 256 << 10;
+
+/// Space that a change needs for its line.
+const LINE_BYTES: u64 = 4 << 10;
 
 /// What a change was about, if the path does not say. A handler adds it to its response.
 #[derive(Debug, Clone)]
@@ -55,6 +67,35 @@ impl Audit {
             .collect()
     }
 
+    /// Refuses a change whose line could not be written.
+    pub(crate) async fn require_room(self: &Arc<Self>) -> Result<(), ApiError> {
+        let this = Arc::clone(self);
+        let made = tokio::task::spawn_blocking(move || this.make_room()).await;
+        made.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+            let why =
+                format!("nothing was changed, since the audit log cannot be written: {error}");
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why)
+        })
+    }
+
+    /// Sets disk space aside for the next lines. It blocks.
+    pub(crate) fn make_room(&self) -> io::Result<()> {
+        let Some(path) = &*self.0.lock() else { return Ok(()) };
+        if fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() >= FILE_BYTES_MAX) {
+            fs::rename(path, path.with_added_extension("1"))?;
+        }
+        let mut file = open(path)?;
+        let about = file.metadata()?;
+        if !about.is_file() {
+            return file.write(&[]).map(drop);
+        }
+        let reserve = |bytes| fallocate(&file, FallocateFlags::KEEP_SIZE, about.len(), bytes);
+        match reserve(RESERVE_BYTES).or_else(|_| reserve(LINE_BYTES)) {
+            Ok(()) | Err(Errno::OPNOTSUPP) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
     /// Writes an entry to the file and to the node's log. It blocks.
     pub(crate) fn record(&self, entry: &Entry) {
         let Entry { caller, method, path, subject, status, .. } = entry;
@@ -69,9 +110,6 @@ impl Audit {
 
 /// Opens the file for each entry, so that it may be rotated by other programs too.
 fn append(path: &Path, entry: &Entry) -> io::Result<()> {
-    if fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() >= FILE_BYTES_MAX) {
-        fs::rename(path, path.with_added_extension("1"))?;
-    }
     open(path)?.write_all((serde_json::to_string(entry)? + "\n").as_bytes())
 }
 

@@ -28,8 +28,9 @@ use verge_model::{NodeId, NodeKey};
 use verge_runtime::clock::{rfc3339, wall};
 
 use super::audit::{Audit, Entry, Subject};
-use super::guard::{Caller, Standing};
+use super::guard::Caller;
 use super::page::ApiError;
+use super::roles::{FUNCTION_LOGS, QUERY_PATH, is_job_document, role_for};
 use super::tunnel::{Event, Tunnels};
 
 /// Largest body of a request or response.
@@ -47,7 +48,7 @@ const OPENING_MAX: Duration = Duration::from_secs(2);
 /// Requests of other nodes that run at once. More get 429.
 const SERVING_MAX: usize = 16;
 
-const QUERY_PATH: &str = "/api/v1/query";
+const ACCESS_TEST_PATH: &str = "/api/v1/auth/test";
 
 /// The lists that other nodes may read, below `/api/v1/`.
 const READS: [&str; 28] = [
@@ -289,11 +290,8 @@ impl Remote {
         call: Call,
         routes: Router,
     ) -> Result<Response, ApiError> {
-        let caller = Caller {
-            name: format!("node {from}"),
-            role: AdminRole::Operator,
-            standing: Standing::Peer,
-        };
+        let role = if self.trusts(from) { AdminRole::Operator } else { AdminRole::Viewer };
+        let caller = Caller { name: format!("node {from}"), role, stamp: None, is_peer: true };
         let request = Request::builder().method(call.method.as_str()).uri(call.uri);
         let request = request
             .header(header::CONTENT_TYPE, "application/json")
@@ -316,14 +314,16 @@ impl Remote {
         }
         let is_change = method != Method::GET && !path.starts_with(BETWEEN_NODES);
         let (role, method, path) =
-            (super::guard::role_for(method, path), method.to_string(), logged(path).to_owned());
+            (role_for(method, path), method.to_string(), logged(path).to_owned());
         if is_change {
             tracing::info!(%from, %method, path, "admin request of another node");
         }
+        let audit = self.audit.get().filter(|_| is_change && role > AdminRole::Viewer).cloned();
+        if let Some(audit) = &audit {
+            audit.require_room().await?;
+        }
         let Ok(response) = TowerToHyperService::new(routes).call(request).await;
-        if let Some(audit) =
-            self.audit.get().filter(|_| is_change && role > AdminRole::Viewer).cloned()
-        {
+        if let Some(audit) = audit {
             let (caller, peer, status) =
                 (format!("node {from}"), from.to_string(), response.status().as_u16());
             let subject = response.extensions().get::<Subject>().map(|it| it.0.clone());
@@ -333,6 +333,14 @@ impl Remote {
             let _ = tokio::task::spawn_blocking(move || audit.record(&entry)).await;
         }
         Ok(response)
+    }
+
+    /// Whether a node may read what only an operator may.
+    fn trusts(&self, node: &NodeId) -> bool {
+        match self.peers.is_empty() {
+            true => self.is_dev || self.issuers.contains(node),
+            false => self.peers.contains(node),
+        }
     }
 
     /// Without `admin.peers`, any member may read lists. Kicks, traces, logs and SQL are then for
@@ -350,11 +358,13 @@ impl Remote {
         }
         let deletes = method == Method::DELETE && list != "traces";
         let drains = list == "drain" && method != Method::GET;
-        if deletes || drains || ["audit", "dead-letters", "logs", "reload"].contains(&list) {
-            return self.is_dev || self.issuers.contains(from);
+        if deletes || drains || ["audit", "auth", "dead-letters", "logs", "reload"].contains(&list)
+        {
+            return self.trusts(from);
         }
         let shows_payloads =
-            ["/api/v1/traces", super::guard::FUNCTION_LOGS].iter().any(|it| path.starts_with(it));
+            ["/api/v1/traces", FUNCTION_LOGS].iter().any(|root| path.starts_with(root))
+                || is_job_document(path);
         let reads_list = method == Method::GET && !shows_payloads;
         self.is_dev
             || reads_list
@@ -416,7 +426,7 @@ pub fn is_served(method: &Method, path: &str) -> bool {
     match *method {
         Method::GET => path == "/metrics" || list.is_some_and(|list| READS.contains(&list)),
         Method::POST => {
-            path == QUERY_PATH
+            matches!(path, QUERY_PATH | ACCESS_TEST_PATH)
                 || matches!(list, Some("dead-letters" | "drain" | "reload"))
                 || (list == Some("clients") && path.ends_with("/kick"))
         }

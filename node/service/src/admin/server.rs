@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use axum::body::to_bytes;
+use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Router};
+use axum::{Extension, Json, Router};
+use futures_util::StreamExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -30,9 +31,10 @@ use verge_runtime::clock::{rfc3339, wall};
 use verge_runtime::thread::on_this_thread;
 
 use super::audit::{self, Audit};
-use super::guard::{Guard, Rules, is_audited, role_for};
+use super::guard::{Caller, Guard, Rules};
 use super::page::ApiError;
 use super::remote::Remote;
+use super::roles::{conceal, is_audited, operator_field, role_for};
 
 /// Largest request body, unless a route allows more.
 const BODY_BYTES_MAX: usize = 16 * 1024;
@@ -127,7 +129,7 @@ impl AdminServer {
     /// One line that names the key and the cause.
     pub fn secured(mut self, config: &Config) -> Result<Self, String> {
         let access = &config.admin.access;
-        self.guard.replace(Rules::load(&config.admin)?);
+        self.guard.set(Rules::load(config)?);
         if let Some(addr) = access.public_listen {
             let socket =
                 TcpListener::bind(addr).and_then(|it| it.set_nonblocking(true).map(|()| it));
@@ -180,6 +182,8 @@ impl AdminServer {
         routes: Router,
         mut stop: watch::Receiver<bool>,
     ) -> io::Result<JoinHandle<()>> {
+        // Before the node says that it is ready.
+        self.guard.make_automatic_key();
         Builder::new().name("admin".into()).spawn(move || {
             on_this_thread(async move {
                 tokio::select! {
@@ -193,16 +197,18 @@ impl AdminServer {
 
     /// Serves `routes` on the current runtime. It returns only if a socket cannot be used.
     pub async fn run(self, routes: Router) {
-        let Self { socket, addr, public, public_tls, guard, audit, remote } = self;
-        if let Some(warning) = guard.warning() {
-            tracing::warn!(%addr, "{warning}");
+        let Self { socket, addr: _, public, public_tls, guard, audit, remote } = self;
+        guard.make_automatic_key();
+        if let Err(error) = audit.make_room() {
+            tracing::error!(%error, "the audit log cannot be written, so changes are refused");
         }
         let routes = routes
             .fallback(async || {
                 ApiError::new(StatusCode::NOT_FOUND, "no such path; see /openapi.json")
             })
             .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-            .layer(from_fn(errors_as_json));
+            .layer(from_fn(errors_as_json))
+            .layer(from_fn(conceal_from_viewers));
         if let Some(remote) = remote {
             tokio::spawn(remote.run(routes.clone()));
         }
@@ -286,8 +292,15 @@ async fn admit(
     };
     let needed = role_for(&method, &path);
     request.extensions_mut().insert(caller.clone());
-    if needed == AdminRole::Viewer || (caller.role >= needed && !is_audited(&method, &path)) {
+    if needed == AdminRole::Viewer {
         return next.run(request).await;
+    }
+    let withdrawal = guard.withdrawal(caller.clone(), needed);
+    let run = async move || ending_at(withdrawal, next.run(request).await);
+    if caller.role >= needed && !is_audited(&method, &path) {
+        return run().await;
+    } else if let Err(refusal) = audit.require_room().await {
+        return refusal.into_response();
     }
     // A task of its own, so that a change is completed and recorded even if its caller hangs up.
     let changing = tokio::spawn(async move {
@@ -295,7 +308,7 @@ async fn admit(
             let why = format!("this needs the role {needed:?}").to_lowercase();
             ApiError::new(StatusCode::FORBIDDEN, why).into_response()
         } else {
-            next.run(request).await
+            run().await
         };
         let entry = audit::Entry {
             at: rfc3339(wall()),
@@ -314,6 +327,29 @@ async fn admit(
     changing.await.unwrap_or_else(|error| {
         ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response()
     })
+}
+
+/// Ends a response that is a stream when its caller's credentials are withdrawn.
+fn ending_at(
+    withdrawal: impl Future<Output = ()> + Send + 'static,
+    response: Response,
+) -> Response {
+    response.map(|body| match body.size_hint().exact() {
+        Some(_) => body,
+        None => Body::from_stream(body.into_data_stream().take_until(withdrawal)),
+    })
+}
+
+/// Only this node knows its caller's role, so this also covers what it has asked other nodes.
+async fn conceal_from_viewers(request: Request, next: Next) -> Response {
+    let role = request.extensions().get::<Caller>().map(|caller| caller.role);
+    let field = operator_field(request.uri().path()).filter(|_| role < Some(AdminRole::Operator));
+    let response = next.run(request).await;
+    let Some(field) = field.filter(|_| response.status().is_success()) else { return response };
+    let body = to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
+    let mut answer = serde_json::from_slice(&body).unwrap_or_default();
+    conceal(&mut answer, field);
+    Json(answer).into_response()
 }
 
 /// Gives the API's error body to the refusals of the router and the extractors, which are text.

@@ -9,6 +9,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use verge_runtime::private::Readers;
+
 use super::manifest::MANIFEST;
 use super::{BackupError, io_error};
 
@@ -66,6 +68,7 @@ impl Partial {
     /// # Errors
     /// The disk failed, or the target is no longer empty.
     pub fn finish(self) -> Result<(), BackupError> {
+        Readers::Owner.restrict_tree(&self.dir).map_err(io_error(&self.dir))?;
         sync_dir(&self.dir)?;
         if !self.is_inside {
             fs::rename(&self.dir, &self.target).map_err(io_error(&self.target))?;

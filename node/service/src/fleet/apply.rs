@@ -23,7 +23,7 @@ use super::routes::ROLLOUT_PATH;
 use super::state::{Failure, Trial};
 use super::status::ConfigState;
 use super::{Cause, Fleet, FleetError, Host, way_to};
-use crate::admin::guard::lost_administrators;
+use crate::admin::credentials::lost_administrators;
 use crate::admin::remote::Call;
 use crate::telemetry::LOG_VARIABLE;
 

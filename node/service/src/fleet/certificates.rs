@@ -37,7 +37,7 @@ const NOT_RENEWED: &str = "the certificate is not renewed";
 const SECTIONS: [(&str, &str); 3] = [
     ("mesh", "the mesh's certificate files are not reloaded"),
     ("tls", "the listeners' certificate files are not reloaded"),
-    ("admin", "the admin API's certificate files are not reloaded"),
+    ("admin", "the admin API's credentials or certificate are not reloaded"),
 ];
 
 pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) {
@@ -269,7 +269,7 @@ fn needs_restart(one: &Grant, other: &Grant) -> bool {
 pub(super) async fn watch(fleet: &Fleet, host: &dyn Host) {
     let mut watches = [const { BTreeMap::new() }; SECTIONS.len()];
     let mut looks = Looks::default();
-    loop {
+    for has_looked in std::iter::once(false).chain(std::iter::repeat(true)) {
         looks.next().await;
         let files = fleet.health.lock().certificate_files.clone();
         for (((section, trouble), files), watches) in
@@ -279,15 +279,17 @@ pub(super) async fn watch(fleet: &Fleet, host: &dyn Host) {
                 watches.retain(|path, _| files.contains(path));
                 fleet.note(trouble, Ok(()));
             }
+            // A key's file may have changed since the reload that added it.
+            let has_new_key = section == "admin"
+                && has_looked
+                && files.iter().any(|path| !watches.contains_key(path));
             for path in files {
                 watches.entry(path).or_insert_with_key(|path| FileWatch::new(path));
             }
-            if watches.values().filter(|it| it.has_changed()).count() > 0 {
+            if watches.values().filter(|it| it.has_changed()).count() > 0 || has_new_key {
                 let outcome = host.reload_certificates(section).map_err(FleetError::from);
-                fleet.note(
-                    trouble,
-                    outcome.inspect(|()| tracing::info!(section, "certificate files reloaded")),
-                );
+                fleet
+                    .note(trouble, outcome.inspect(|()| tracing::info!(section, "files reloaded")));
             }
         }
     }
@@ -295,7 +297,7 @@ pub(super) async fn watch(fleet: &Fleet, host: &dyn Host) {
 
 /// The files of each of the [`SECTIONS`]. Revocation lists have their own watch.
 pub(super) fn files_of(config: &Config) -> [Vec<PathBuf>; 3] {
-    let (mesh, tls, admin) = (&config.mesh, &config.tls, &config.admin.access);
+    let (mesh, tls) = (&config.mesh, &config.tls);
     let set = |paths: &[&Option<PathBuf>]| {
         paths.iter().filter_map(|it| (*it).clone()).collect::<Vec<_>>()
     };
@@ -304,7 +306,7 @@ pub(super) fn files_of(config: &Config) -> [Vec<PathBuf>; 3] {
     [
         set(&[&mesh.cert, &mesh.key, &mesh.key_passphrase_file, &mesh.ca]),
         listeners,
-        set(&[&admin.cert, &admin.key]),
+        crate::admin::credentials::files_of(config),
     ]
 }
 

@@ -1,4 +1,4 @@
-//! Takes topics or area from a node's grant without losing what the node has acknowledged on them.
+//! Takes topics or area from a node's grant, or permits from all units, without losing what the node has acknowledged on them.
 //!
 //! ```text
 //! the node gets the grant, and refuses them ─▶ its backlog leaves ─▶ an issuer signs that ─▶ receivers refuse them
@@ -6,17 +6,20 @@
 //!
 //! An earlier region is accepted until the node has restarted in the new one, so that it can hand its sessions over.
 
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use axum::http::Method;
+use futures_util::future::join_all;
 use verge_mesh_proto::grants::DRAINED_PREFIX;
 use verge_model::NodeId;
+use verge_runtime::clock::instant;
 use verge_runtime::idle::Pace;
 use verge_storage::{LogBounds, LogKey};
 
 use super::routes::DRAINED_PATH;
-use super::{Fleet, Host, way_to};
-use crate::admin::remote::Call;
+use super::{Fleet, Host};
+use crate::admin::remote::{Call, Way};
 
 const LOOK: Duration = Duration::from_secs(1);
 
@@ -25,6 +28,10 @@ const LOOK: Duration = Duration::from_secs(1);
 const LOOKS_TO_SETTLE: usize = 3;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A node is asked again after this part of the time for which it has been asked, since its backhaul may be metered.
+const ASK_PAUSE_PART: u32 = 8;
+const ASK_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// The logs of messages that wait for other nodes and the cloud tier.
 pub type Backlog = Vec<(LogKey, LogBounds)>;
@@ -77,30 +84,67 @@ pub(super) async fn follow(fleet: &Fleet, host: &dyn Host) {
 
 /// At an issuer, ends the draining of the nodes that are done.
 pub(super) async fn confirm(fleet: &Fleet, host: &dyn Host) {
-    let mut looks = Pace::new(LOOK);
+    let (mut looks, mut asked) = (Pace::new(LOOK), BTreeMap::<NodeId, Asked>::new());
     while fleet.issuers().contains(fleet.node()) {
         looks.tick().await;
-        for (node, stamp) in fleet.grants.draining() {
-            let Some(grant) = fleet.grants.get(node.key()) else { continue };
-            let has_arrived = grant.draining_regions.is_empty()
-                || host.region_of(&node).is_some_and(|region| region == grant.region);
-            let change =
-                (format!("{DRAINED_PREFIX}{node}"), Some(stamp.to_be_bytes().to_vec().into()));
-            if has_arrived
-                && (!grant.drains_messages() || drained_stamp(host, &node).await == Some(stamp))
-                && host.publish(vec![change]).await
-            {
-                tracing::info!(%node, "the backlog under the node's earlier grant is delivered");
-            }
+        let (draining, now) = (fleet.grants.draining(), instant());
+        if draining.is_empty() {
+            continue;
+        }
+        let (linked, unlinked) =
+            (BTreeSet::from_iter(host.linked()), BTreeSet::from_iter(host.unlinked()));
+        let way_to = |node: &NodeId| {
+            let way = linked.contains(node).then_some(Way::Link);
+            way.or(unlinked.contains(node).then_some(Way::Tunnel))
+        };
+        asked.retain(|node, asked| {
+            draining.get(node) == Some(&asked.stamp) && way_to(node).is_some()
+        });
+        let mut is_due = |node: &NodeId, stamp| {
+            let Asked { since, last, .. } =
+                asked.entry(node.clone()).or_insert(Asked { stamp, since: now, last: now });
+            let is_due = now >= *last + ((*last - *since) / ASK_PAUSE_PART).min(ASK_PAUSE_MAX);
+            is_due.then(|| *last = now).is_some()
+        };
+        let due = draining.iter().filter(|(node, stamp)| is_due(node, **stamp));
+        let ends = due.map(async |(node, stamp)| {
+            let is_done = has_drained(fleet, host, node, way_to(node), *stamp).await?;
+            is_done.then(|| {
+                (format!("{DRAINED_PREFIX}{node}"), Some(stamp.to_be_bytes().to_vec().into()))
+            })
+        });
+        let changes = Vec::from_iter(join_all(ends).await.into_iter().flatten());
+        let nodes = changes.len();
+        if nodes > 0 && host.publish(changes).await {
+            tracing::info!(nodes, "backlogs under earlier grants and permissions are delivered");
         }
     }
 }
 
-/// The stamp of the grant under which a node says that its backlog has left.
-async fn drained_stamp(host: &dyn Host, node: &NodeId) -> Option<u64> {
+/// Since when, and when last, a node that is up was asked about one stamp.
+struct Asked {
+    stamp: u64,
+    since: Instant,
+    last: Instant,
+}
+
+/// Whether a node is in its new region, and says that its backlog from before `stamp` has left.
+async fn has_drained(
+    fleet: &Fleet,
+    host: &dyn Host,
+    node: &NodeId,
+    way: Option<Way>,
+    stamp: u64,
+) -> Option<bool> {
+    let grant = fleet.grants.get(node.key())?;
+    if !grant.draining_regions.is_empty() && host.region_of(node)? != grant.region {
+        return Some(false);
+    } else if !grant.drains_messages() && grant.permits_after.is_none() {
+        return Some(true);
+    }
     let call = Call::new(&Method::GET, DRAINED_PATH);
-    let reply = host.remote().ask_by(way_to(host, node)?, node.key(), call, ANSWER_TIMEOUT).await?;
-    serde_json::from_slice(&reply.body).ok()
+    let reply = host.remote().ask_by(way?, node.key(), call, ANSWER_TIMEOUT).await?;
+    Some(serde_json::from_slice::<u64>(&reply.body).ok()? == stamp)
 }
 
 #[cfg(test)]

@@ -185,6 +185,7 @@ pub(super) async fn run(
 ) {
     let Some((issuer, mut applicants)) = fleet.issuer().zip(applicants) else { return };
     let (mut attempts, mut looks) = (Attempts::default(), tokio::time::interval(CRL_LOOK));
+    let mut held = None;
     loop {
         tokio::select! {
             Some(applicant) = applicants.recv() => {
@@ -202,6 +203,12 @@ pub(super) async fn run(
                 fleet.note("the join tokens of tokens.json are not replicated", outcome);
                 // All development meshes of a user share one CA, and its list.
                 if !fleet.started_with.mesh.dev {
+                    let revoked = fleet.revoked_nodes();
+                    if held.as_ref() != Some(&revoked) {
+                        let outcome = issuer.ca().hold_listeners(&revoked).map_err(FleetError::from);
+                        held = outcome.is_ok().then_some(revoked);
+                        fleet.note("the listener certificates of revoked nodes are not on hold", outcome);
+                    }
                     let outcome = own_ca::follow(fleet, host, &issuer.ca_dir);
                     fleet.note("the changes of fleet.ca_dir are not followed", outcome);
                     let outcome = trust::announce(fleet, host, issuer.ca()).await;

@@ -60,6 +60,7 @@ use verge_config::fleet::GrantMode;
 use verge_config::internal::Configuration;
 use verge_mesh::Links;
 use verge_mesh::revocation::Lists;
+use verge_mesh_proto::grants::permits::PERMITS_PREFIX;
 use verge_mesh_proto::grants::{
     DRAINED_PREFIX, GRANT_PREFIX, Grant, Grants, UNIT_PREFIX, is_about_a_grant, subject_of,
 };
@@ -228,6 +229,11 @@ pub trait Host: Send + Sync + 'static {
     }
 }
 
+/// Whether a configuration is that of a process which has enrolled.
+pub(crate) fn is_enrolled(config: &Config) -> bool {
+    config.mesh.cert == Some(state::Dir::of(&config.node.data_dir).path(state::MESH_CERT))
+}
+
 /// How a request gets to a member; `None` if it is down.
 fn way_to(host: &dyn Host, node: &NodeId) -> Option<Way> {
     let linked = host.linked().contains(node).then_some(Way::Link);
@@ -361,6 +367,7 @@ impl Fleet {
             GRANT_PREFIX,
             DELETED_GRANT_PREFIX,
             DRAINED_PREFIX,
+            PERMITS_PREFIX,
             REVISION_PREFIX,
             CA_PREFIX,
             CRL_PREFIX,
@@ -474,5 +481,13 @@ impl Fleet {
     /// Whether a node is revoked by name.
     pub fn is_revoked(&self, node: &NodeId) -> bool {
         self.value(REVOKED_NODE_PREFIX, node).is_some()
+    }
+
+    fn revoked_nodes(&self) -> std::collections::BTreeSet<String> {
+        let settings = self.settings.lock();
+        let set = settings
+            .range(REVOKED_NODE_PREFIX.to_owned()..)
+            .filter(|(_, setting)| setting.value.is_some());
+        set.map_while(|(key, _)| key.strip_prefix(REVOKED_NODE_PREFIX).map(str::to_owned)).collect()
     }
 }

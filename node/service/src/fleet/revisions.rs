@@ -16,7 +16,8 @@ use verge_runtime::clock::{rfc3339, wall};
 use super::program::OFFER_PREFIX;
 use crate::access::settings::Change;
 
-pub(super) const REVISION_PREFIX: &str = "config/";
+/// The start of the key of a [`Revision`].
+pub const REVISION_PREFIX: &str = "config/";
 
 /// The start of a key whose value is the text of a file. Other values name it as `@files/NAME`.
 pub const FILE_PREFIX: &str = "files/";
@@ -30,7 +31,6 @@ pub const BY_INIT: &str = "verge init";
 /// The nodes that a value is for. A later kind overrides an earlier one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-#[non_exhaustive]
 pub enum Target {
     /// Every node.
     All,

@@ -11,7 +11,7 @@ use verge_config::internal::Configuration;
 use verge_mesh::enrol::fingerprint;
 use verge_mesh::pem::expiry::Expiry;
 use verge_mesh::pki::Lifetime;
-use verge_model::{Role, UnixMillis};
+use verge_model::{NodeId, Role, UnixMillis};
 use verge_runtime::clock::{instant, now_secs, rfc3339, wall};
 
 use super::program::launcher;
@@ -49,6 +49,9 @@ const LINKING_MAX: Duration = Duration::from_secs(60);
 const DISK_FREE_PERCENT_MIN: u64 = 5;
 /// Nodes beyond their grants that are named one by one.
 const OFFENDERS_MAX: usize = 10;
+
+/// The start of the alarm about grants that say `#` by default.
+pub const UNCONFIRMED_GRANTS: &str = "unconfirmed grants:";
 
 /// Something that is wrong.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -428,7 +431,8 @@ impl Fleet {
             .grants
             .draining()
             .into_keys()
-            .filter(|it| self.issuers().contains(self.node()) && !self.is_revoked(it));
+            .filter(|node| self.issuers().contains(self.node()) && !self.is_revoked(node))
+            .filter(|node| self.grants.get(node.key()).is_some_and(|grant| grant.is_draining()));
         alarms.extend(draining.take(OFFENDERS_MAX).map(|node| {
             Alarm::new(
                 "grant",
@@ -437,7 +441,22 @@ impl Fleet {
                 ),
             )
         }));
+        alarms.extend(self.unconfirmed_grants());
         alarms
+    }
+
+    /// At an issuer, names the units that may publish everything although nobody has chosen that.
+    fn unconfirmed_grants(&self) -> Option<Alarm> {
+        let mut all = self.issuers().contains(self.node()).then(|| self.grants.all())?;
+        all.retain(|node, grant| {
+            grant.is_unconfirmed() && !self.is_revoked(node) && !self.issuers().contains(node)
+        });
+        let names = Vec::from_iter(all.keys().take(OFFENDERS_MAX).map(NodeId::as_str)).join(", ");
+        let message = format!(
+            "{UNCONFIRMED_GRANTS} {} units may publish on all topics, among them {names}: narrow each with `verge ctl grants set NODE --publish ''`, or confirm it with --publish '#'",
+            all.len()
+        );
+        (!all.is_empty()).then(|| Alarm::new("grant", message))
     }
 }
 

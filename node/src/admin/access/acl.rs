@@ -5,13 +5,18 @@ use axum::extract::{Path, Query, State};
 use serde::Serialize;
 use serde_json::{Value, json};
 use utoipa::ToSchema;
-use verge_access::data;
 use verge_access::directory::ACL_PREFIX;
 use verge_access::policy::Source;
+use verge_access::rule::is_odd_name;
+use verge_access::{Permission, data};
+use verge_broker_core::internal::Freshness;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use crate::admin::settings::{Changed, Outcome, invalid};
-use crate::admin::{Body, Shared};
+use crate::admin::{Admin, Body, Shared};
+
+/// Orders additions, so that each is made to the result of the one before.
+static ADDING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Acl {
@@ -35,7 +40,7 @@ pub(super) async fn list(
     Ok(Json(Page::of(all.collect(), page)))
 }
 
-/// Set the rules of a subject
+/// Replace the rules of a subject
 ///
 /// The body is a list of rules, or an object with the list as `rules`.
 #[utoipa::path(put, path = "/api/v1/acl/{*subject}", tag = "acl",
@@ -46,18 +51,80 @@ pub(super) async fn set(
     Path(subject): Path<String>,
     Body(body): Body<Value>,
 ) -> Changed {
-    let is_named = subject.split_once('/').is_some_and(|(kind, name)| {
-        matches!(kind, "clients" | "users" | "roles") && !name.is_empty()
-    });
-    if !is_named && subject != "all" {
-        return Err(invalid("the subject is clients/ID, users/NAME, roles/NAME or all"));
+    store(&admin, &subject, rules_in(&body)?, None).await
+}
+
+/// Add rules to those of a subject
+///
+/// The body is a list of rules, or an object with the list as `rules`. Deny rules at its start go before the subject's
+/// rules, and the others after them.
+#[utoipa::path(post, path = "/api/v1/acl/{*subject}", tag = "acl",
+    params(("subject" = String, Path, description = "`clients/ID`, `users/NAME`, `roles/NAME` or `all`")), request_body = Value,
+    responses((status = OK, body = Outcome)))]
+pub(super) async fn add(
+    State(admin): Shared,
+    Path(subject): Path<String>,
+    Body(body): Body<Value>,
+) -> Changed {
+    let (added, _turn) = (rules_in(&body)?, ADDING.lock().await);
+    if admin.shared.catch_up().settings == Freshness::Behind {
+        let why = "this node has not caught up with the other issuers, and could undo their changes: wait, or replace the subject's rules";
+        return Err(ApiError::new(axum::http::StatusCode::CONFLICT, why));
     }
-    let rules = Some(body.get("rules").unwrap_or(&body)).filter(|rules| rules.is_array());
-    let rules = rules.ok_or_else(|| invalid("expected a list of rules"))?;
-    data::rules(rules).map_err(invalid)?;
-    let is_asked = admin.access.policy().sources.iter().any(|it| matches!(it, Source::Builtin));
-    let warning = "this node's authz.sources has no builtin source, so it applies no such rule";
-    admin.set(format!("{ACL_PREFIX}{subject}"), rules, (!is_asked).then_some(warning)).await
+    let before = admin.access.directory().acl(&subject).unwrap_or_default();
+    let before = before.as_array().map_or(&[][..], Vec::as_slice);
+    let denies =
+        |rule: &Value| data::rule(0, rule).is_ok_and(|rule| rule.permission == Permission::Deny);
+    let (first, last) = added.split_at(added.iter().take_while(|rule| denies(rule)).count());
+    let mut rules = first.to_vec();
+    rules.extend(before.iter().filter(|rule| !first.contains(rule)).cloned());
+    rules.extend(last.iter().filter(|rule| !before.contains(rule)).cloned());
+    let warning = if !before.is_empty() && last.iter().any(denies) {
+        Some(
+            "a deny rule after an allow rule comes after the subject's earlier rules, which may allow its topics: add it alone",
+        )
+    } else {
+        (!last.is_empty() && before.iter().any(denies))
+            .then_some("the subject's earlier deny rules come first, and still apply")
+    };
+    let reads = |rule: &Value| {
+        data::rule(0, rule).is_ok_and(|rule| rule.subscribe && rule.permission == Permission::Allow)
+    };
+    let may_regroup = admin.shared.grants.enforces_leases() && added.iter().any(reads);
+    let regroups = "confined units refuse a client that may read the topics of others, which this rule can bring about: `auth test` tells";
+    store(&admin, &subject, &rules, warning.or(may_regroup.then_some(regroups))).await
+}
+
+fn rules_in(body: &Value) -> Result<&[Value], ApiError> {
+    let rules = body.get("rules").unwrap_or(body);
+    let list = rules.as_array().ok_or_else(|| invalid("expected a list of rules"))?;
+    data::rules(rules).map_err(invalid)?.slip().map_or(Ok(list), |slip| Err(invalid(slip)))
+}
+
+async fn store(admin: &Admin, subject: &str, rules: &[Value], warning: Option<&str>) -> Changed {
+    match subject.split_once('/') {
+        Some(("clients" | "users" | "roles", name)) if is_odd_name(name) => {
+            return Err(invalid(format!(
+                "the subject's name {name:?} is empty or has white space at an end"
+            )));
+        }
+        Some(("clients" | "users" | "roles", _)) => {}
+        None if subject == "all" => {}
+        _ => return Err(invalid("the subject is clients/ID, users/NAME, roles/NAME or all")),
+    }
+    if rules.len() > data::RULES_MAX {
+        return Err(invalid(format!("more than {} rules", data::RULES_MAX)));
+    }
+    let is_asked =
+        admin.access.policy().sources.iter().any(|source| matches!(source, Source::Builtin));
+    let unasked = "this node's authz.sources has no builtin source, so it applies no such rule";
+    admin
+        .set(
+            format!("{ACL_PREFIX}{subject}"),
+            &rules,
+            if is_asked { warning } else { Some(unasked) },
+        )
+        .await
 }
 
 /// Delete the rules of a subject

@@ -1,6 +1,7 @@
 //! `/api/v1/bans`: bans by ClientId, user, address or certificate.
 
 use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -8,7 +9,9 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use utoipa::{IntoParams, ToSchema};
 use verge_access::ban::{Ban, BanKind};
+use verge_access::context::ClientIdBinding;
 use verge_access::directory::ban_key;
+use verge_access::rule::is_odd_name;
 use verge_config::text::{Span, Text};
 use verge_model::principal::{is_valid_part, realm_of_mountpoint};
 use verge_model::{Principal, UnixMillis};
@@ -17,7 +20,7 @@ use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use crate::admin::settings::{Changed, Outcome, invalid, removed};
-use crate::admin::{Body, Shared};
+use crate::admin::{Admin, Body, Shared};
 
 /// The end of the year 9999, the last that RFC 3339 can write.
 const UNTIL_MAX: u64 = 253_402_300_799_000;
@@ -55,6 +58,9 @@ pub(super) struct NewBan {
     until: Value,
     #[schema(value_type = Option<Value>, example = "10m")]
     duration: Option<Text<Span>>,
+    /// Shortens a ban in force, or takes a name as it is although it looks like a mistake.
+    #[serde(default)]
+    force: bool,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -108,7 +114,57 @@ pub(super) async fn add(
     let who = subject(new.kind, &new.who, new.realm.as_deref())?;
     let key = ban_key(new.kind, &who);
     let ban = Ban { kind: new.kind, who, by: caller.name, reason: new.reason, at: now.0, until };
-    admin.set(key, &ban, None).await
+    if !new.force {
+        check(&admin, &ban, &new.who)?;
+    }
+    let config = admin.listeners.config().config;
+    let is_evaded = matches!(ban.kind, BanKind::Clientid | BanKind::ClientidRe)
+        && config.restricts_clients()
+        && config.listeners.iter().any(|listener| listener.client_id == ClientIdBinding::Any);
+    let warning = if is_name(ban.kind) && new.who.contains('/') {
+        Some("the name is taken whole: where a list shows USER/CLIENTID, ban one of the two")
+    } else {
+        is_evaded.then_some("the same certificate or password returns under another ClientId: ban its username to keep it out")
+    };
+    admin.set(key, &ban, warning).await
+}
+
+/// Refuses a ban that would not do what it seems to. `name` is as it was given.
+fn check(admin: &Admin, ban: &Ban, name: &str) -> Result<(), ApiError> {
+    if is_name(ban.kind) && is_odd_name(name) {
+        return Err(invalid(format!(
+            "who: {name:?} has white space at an end; force overrides this"
+        )));
+    }
+    if let Some((user, client_id)) = name.split_once('/').filter(|_| is_name(ban.kind))
+        && !client_id.contains('/')
+    {
+        return Err(invalid(format!(
+            "who: {name:?} is how lists show a session: ban the username {user:?}, or the clientid {client_id:?}; force overrides this"
+        )));
+    }
+    let ends = |ban: &Ban| ban.until.unwrap_or(u64::MAX);
+    let mut bans = admin.access.directory().bans(ban.at).into_iter();
+    match bans
+        .find(|other| other.kind == ban.kind && other.who == ban.who && ends(other) > ends(ban))
+    {
+        Some(longer) => {
+            let end = longer.until.map_or("for ever".to_owned(), |until| {
+                format!("until {}", rfc3339(UnixMillis(until)))
+            });
+            Err(ApiError::new(
+                StatusCode::CONFLICT,
+                format!(
+                    "{name:?} is banned {end}, and this would shorten that; force overrides this"
+                ),
+            ))
+        }
+        None => Ok(()),
+    }
+}
+
+fn is_name(kind: BanKind) -> bool {
+    matches!(kind, BanKind::Username | BanKind::Clientid | BanKind::CertCommonName)
 }
 
 /// Lift a ban
@@ -133,10 +189,11 @@ pub(super) async fn remove(
 /// Whom a ban names, in the spelling under which it is kept.
 fn subject(kind: BanKind, who: &str, realm: Option<&str>) -> Result<String, ApiError> {
     let who = kind.normalise(who).map_err(invalid)?;
-    let is_name = matches!(kind, BanKind::Username | BanKind::Clientid | BanKind::CertCommonName);
     match realm.map(realm_of_mountpoint) {
         None => Ok(who),
-        Some(_) if !is_name => Err(invalid("realm: needs username, clientid or cert_common_name")),
+        Some(_) if !is_name(kind) => {
+            Err(invalid("realm: needs username, clientid or cert_common_name"))
+        }
         Some(realm) if realm.is_empty() || !is_valid_part(realm) => {
             Err(invalid("realm: expected a name"))
         }

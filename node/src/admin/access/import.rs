@@ -105,7 +105,7 @@ fn change(
         (Some(hash), _) => {
             PasswordHash::of_emqx(scheme, hash.trim(), text("salt").unwrap_or_default().trim())?
         }
-        (None, Some(password)) => users::hash(&password),
+        (None, Some(password)) => users::hash(&password, directory.user(name).as_deref()),
         (None, None) => return Err("password_hash or password is missing".to_owned()),
     };
     let roles = match (text("roles"), row.get("roles")) {

@@ -36,7 +36,7 @@ pub(super) fn routes() -> Api {
         .routes(routes!(users::set, users::remove))
         .routes(routes!(import::import).layer(limit(IMPORT_BYTES_MAX)))
         .routes(routes!(acl::list))
-        .routes(routes!(acl::set, acl::remove).layer(limit(VALUE_BYTES_MAX)))
+        .routes(routes!(acl::set, acl::add, acl::remove).layer(limit(VALUE_BYTES_MAX)))
         .routes(routes!(bans::list, bans::add))
         .routes(routes!(bans::remove))
         .routes(routes!(nodes::list))

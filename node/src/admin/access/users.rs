@@ -5,7 +5,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use verge_access::directory::USER_PREFIX;
+use verge_access::directory::{USER_PREFIX, User};
 use verge_access::hash::PasswordHash;
 use verge_access::password::name::NAME_BYTES_MAX;
 use verge_config::security::BackendKind;
@@ -86,12 +86,19 @@ pub(super) async fn set(
     change_user(&admin, &name, change).await
 }
 
-/// Delete a user, and end its connections
+/// Delete a user, and end the connections that logged in with its password
 #[utoipa::path(delete, path = "/api/v1/users/{*name}", tag = "users",
     params(("name" = String, Path)),
     responses((status = OK, body = Outcome)))]
 pub(super) async fn remove(State(admin): Shared, Path(name): Path<String>) -> Changed {
-    admin.unset(format!("{USER_PREFIX}{name}")).await
+    let had_password =
+        admin.access.directory().user(&name).is_some_and(|user| user.password.is_some());
+    let is_only_way = had_password && admin.access.state().has_only(BackendKind::Builtin);
+    let (subject, Json(mut outcome)) = admin.unset(format!("{USER_PREFIX}{name}")).await?;
+    outcome.warning = (!is_only_way).then(|| format!(
+        "a client that logs in as {name:?} without this user's password, as by a certificate, stays connected and can return: ban the username to keep it out"
+    ));
+    Ok((subject, Json(outcome)))
 }
 
 async fn change_user(admin: &Admin, name: &str, change: UserChange) -> Changed {
@@ -100,7 +107,10 @@ async fn change_user(admin: &Admin, name: &str, change: UserChange) -> Changed {
         Some(password) if password.is_empty() => {
             return Err(invalid("password: must not be empty"));
         }
-        Some(password) => Some(blocking(move || hash(&password)).await?),
+        Some(password) => {
+            let before = admin.access.directory().user(name);
+            Some(blocking(move || hash(&password, before.as_deref())).await?)
+        }
         None => None,
     };
     let mut user = admin.access.directory().user(name).as_deref().cloned().unwrap_or_default();
@@ -119,8 +129,11 @@ pub(super) fn key_of(name: &str) -> Result<String, String> {
     Ok(format!("{USER_PREFIX}{name}"))
 }
 
-pub(super) fn hash(password: &str) -> PasswordHash {
-    PasswordHash::new(password.as_bytes(), rand::random())
+/// The same password keeps its hash, because another hash ends the user's connections and delayed messages.
+pub(super) fn hash(password: &str, before: Option<&User>) -> PasswordHash {
+    let kept = before.and_then(|user| user.password.clone());
+    kept.filter(|hash| hash.verify(password.as_bytes()))
+        .unwrap_or_else(|| PasswordHash::new(password.as_bytes(), rand::random()))
 }
 
 pub(super) fn unused_passwords(admin: &Admin) -> Option<&'static str> {

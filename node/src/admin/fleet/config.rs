@@ -23,7 +23,7 @@ use verge_service::fleet::revisions::{Edit, FILE_PREFIX, HISTORY_MAX, History, R
 use verge_service::fleet::routes::PREVIEW_PATH;
 use verge_service::fleet::{Preview, RolloutView, is_in_file_name};
 
-use super::{conflict, risks};
+use super::{conflict, risks, secrets};
 use crate::admin::ledger::mesh::Unanswered;
 use crate::admin::settings::{blocking, invalid};
 use crate::admin::{Admin, Body, Paged, Shared};
@@ -77,11 +77,13 @@ pub(super) struct MeshConfiguration {
     rollout: RolloutView,
 }
 
-/// The values that are set through the mesh, and the state of their rollout
+/// The values that are set through the mesh, without their secrets, and the state of their rollout
 #[utoipa::path(get, path = "/api/v1/config", tag = "fleet", responses((status = OK, body = MeshConfiguration)))]
 pub(super) async fn show_config(State(admin): Shared) -> Result<Json<MeshConfiguration>, ApiError> {
     let (history, rollout) = (admin.fleet()?.history(), admin.fleet()?.rollout());
-    Ok(Json(MeshConfiguration { revision: history.head(), values: history.values(), rollout }))
+    let values = history.values();
+    let values = values.iter().map(|edit| secrets::shown(edit, &values)).collect();
+    Ok(Json(MeshConfiguration { revision: history.head(), values, rollout }))
 }
 
 /// The last hundred revisions, the latest first
@@ -91,7 +93,17 @@ pub(super) async fn config_history(
     State(admin): Shared,
     Query(page): Query<PageQuery>,
 ) -> Paged<Revision> {
-    Ok(Json(Page::of(admin.fleet()?.history().recent().collect(), page).map(Revision::clone)))
+    let history = admin.fleet()?.history();
+    let edits = history
+        .recent()
+        .flat_map(|revision| &revision.edits)
+        .filter(|edit| !edit.key.starts_with(FILE_PREFIX));
+    let others = Vec::from_iter(edits.cloned().chain(history.values()));
+    Ok(Json(Page::of(history.recent().collect(), page).map(|revision| {
+        let mut shown = revision.clone();
+        shown.edits = revision.edits.iter().map(|edit| secrets::shown(edit, &others)).collect();
+        shown
+    })))
 }
 
 fn sets_permissions_of_units(edit: &Edit, grants: &Grants) -> bool {
@@ -114,6 +126,7 @@ pub(super) async fn change_config(
     let revision = history.next(own, caller.name.clone(), change.edits(&history)?);
     let revision =
         revision.ok_or_else(|| conflict("this node has not received all revisions yet"))?;
+    secrets::check(&revision.edits, &history.values(), change.force).map_err(ApiError::invalid)?;
     let mut outcome = preview(&admin, &revision).await?;
     let (fleet, rollback_to) = (admin.fleet()?, change.rollback_to);
     for edit in revision.edits.iter().filter(|it| it.key.starts_with(OFFER_PREFIX)) {
@@ -256,9 +269,9 @@ fn check(key: &str, value: &str) -> Result<(), ApiError> {
         _ if is_local(key) => {
             Err(invalid(format!("{key} is set at the node or by its grant, not through the mesh")))
         }
-        _ if value.contains("PRIVATE KEY-----") => {
-            Err(invalid(format!("{key} has a private key, and every node would get it")))
-        }
+        _ if value.contains(verge_config::secrets::HIDDEN) => Err(invalid(format!(
+            "{key} has the text that answers show in place of a secret: give the value itself"
+        ))),
         Some(name)
             if (1..=FILE_NAME_BYTES_MAX).contains(&name.len())
                 && name.chars().all(is_in_file_name) =>

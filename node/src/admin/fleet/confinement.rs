@@ -7,6 +7,7 @@ use utoipa::ToSchema;
 use verge_mesh_proto::grants::confinement::{CONFINEMENT_KEY, Confinement};
 use verge_model::Role;
 use verge_service::admin::page::ApiError;
+use verge_service::fleet::status::UNCONFIRMED_GRANTS;
 
 use super::conflict;
 use crate::admin::settings::{Changed, Outcome, changed, invalid};
@@ -50,7 +51,7 @@ pub(super) struct ConfinementFields {
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct ConfinementView {
     confinement: ConfinementFields,
-    /// What lets a stolen unit read or claim more, one line each.
+    /// What lets a stolen unit read, publish or claim more, one line each.
     gaps: Vec<String>,
 }
 
@@ -83,7 +84,9 @@ pub(super) async fn set_confinement(
     if terms.is_enforced && !before.is_enforced && !force {
         let nodes = admin.fleet_nodes().await?.into_iter();
         let mut alarms = nodes.filter_map(|it| it.status).flat_map(|it| it.alarms);
-        if let Some(alarm) = alarms.find(|it| it.alarm == "grant") {
+        if let Some(alarm) =
+            alarms.find(|it| it.alarm == "grant" && !it.message.starts_with(UNCONFIRMED_GRANTS))
+        {
             return Err(conflict(format!(
                 "clients may lose messages while the alarm grant is raised: {}; force overrides this",
                 alarm.message
@@ -114,9 +117,20 @@ fn gaps(admin: &Admin) -> Vec<String> {
             "every unit may read {filter}: its rule needs a value of the login; use ${{username}}"
         )
     }));
+    if admin.has_open_permits() {
+        gaps.push("every unit may publish on every topic: confinement is not enforced, or the permissions allow that to any client, or come from a back end".to_owned());
+    }
+    gaps.extend(admin.unlimited_senders().iter().take(LISTED_MAX).map(|name| {
+        format!("every unit may publish on every topic as the rule or function {name}: begin its topic with fixed levels")
+    }));
+    if grants.all_permits().values().any(|permits| permits.is_widened) {
+        gaps.push("units may publish more than their clients, because the permissions have too many filters; use ${username}".to_owned());
+    }
     let units = grants.all().into_iter().filter(|(_, grant)| grant.role == Role::Rsu);
     let (mut unconfined, mut peers, mut anywhere) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut unlimited, draining) = (Vec::new(), grants.draining().into_keys().collect());
     for (name, grant) in units {
+        unlimited.extend(grant.publish.iter().any(|filter| filter == "#").then(|| name.clone()));
         if !grants.confines(name.key()) {
             unconfined.push(name);
         } else if admin.shared.is_peer(name.key()) {
@@ -128,6 +142,8 @@ fn gaps(admin: &Admin) -> Vec<String> {
     for (names, what) in [
         (unconfined, "not confined, as issuers or by --subscribe '#'"),
         (peers, "not confined, because they are no leaves"),
+        (unlimited, "may publish on every topic, by --publish '#'"),
+        (draining, "may publish what was withdrawn, until their backlog has left"),
         (anywhere, "can claim a vehicle that is connected anywhere, for lack of an --area"),
     ] {
         let shown = Vec::from_iter(names.iter().take(LISTED_MAX).map(|it| it.as_str())).join(", ");

@@ -44,7 +44,8 @@ pub(super) struct GrantFields {
     area: Option<String>,
     /// The names and addresses of its listeners' certificate, and the only ones that it may advertise.
     hosts: Option<Vec<String>>,
-    /// Filters of the topics on which it may originate messages; at first `#`.
+    /// Filters of the topics on which it may publish beyond what its clients and the mesh's rules may; at first none.
+    /// For a server they are all that it has, and at first `#`.
     publish: Option<Vec<String>>,
     /// Filters of the topics that it may read beyond those of its clients; at first none. `#` ends its confinement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -58,6 +59,8 @@ pub(super) struct GrantFields {
 pub(super) struct NodeGrant {
     node_id: String,
     grant: GrantFields,
+    /// Whether it may also publish what its clients may. If not, `publish` is its limit.
+    has_permits: bool,
     /// Earlier filters, which are accepted until its backlog has left.
     draining: Vec<String>,
     /// The same for areas, one of which may be `anywhere`.
@@ -176,9 +179,11 @@ pub(super) async fn grants(
             "this unit has only the grants of the nodes that it links to: ask a regional node";
         return Err(super::conflict(why));
     }
+    let are_permits_open = admin.has_open_permits();
     Ok(Json(Page::of(admin.shared.grants.all().into_iter().collect(), page).map(|(node, it)| {
         NodeGrant {
             node_id: node.to_string(),
+            has_permits: it.has_only_permits() || it.permits_after.is_some() && !are_permits_open,
             grant: GrantFields {
                 role: Some(it.role),
                 region: Some(it.region),
@@ -217,9 +222,21 @@ pub(super) async fn set_grant(
         () if !admin.shared.grants.is_enforced() => {
             Some("violations are only counted until fleet.grants is enforce")
         }
-        () if admin.shared.grants.draining().contains_key(&node) => Some(
+        () if grant.is_draining() => Some(
             "other nodes accept its earlier topics, area and region until its backlog has left",
         ),
+        () if grant.is_unconfirmed() => {
+            Some("it may publish on all topics: narrow or confirm that with --publish")
+        }
+        () if grant.permits_after.is_some()
+            && !grant.publish.is_empty()
+            && !grant.publish.contains(&all_topics())
+            && admin.has_open_permits() =>
+        {
+            Some(
+                "the permissions set no limit on publishing, so it may publish on these filters only",
+            )
+        }
         () => None,
     };
     changed(
@@ -266,15 +283,27 @@ pub(super) fn changed_grant(
             || admin.shared.grants.is_offender(node.key()))
         && admin.shared.grants.is_enforced()
         && !admin.fleet()?.issuers().contains(node);
-    let mut grant = fields.change(earlier.clone())?;
+    let mut grant =
+        fields.change(earlier.clone(), before.is_none(), admin.shared.grants.retired_at())?;
     check_regional_stays(admin, node, &earlier, Some(&grant))?;
-    if let Some(had) = before.clone().or(admin.fleet()?.deleted_grant(node)).filter(|_| drains) {
+    if let Some(mut had) = before.clone().or(admin.fleet()?.deleted_grant(node)).filter(|_| drains)
+    {
+        let is_alike = had.has_only_permits()
+            && grant.has_only_permits()
+            && !had.subscribe.contains(&all_topics());
+        had.publish.extend(
+            (!is_alike && admin.shared.grants.accepts_all_topics(node.key())).then(all_topics),
+        );
+        // A grant that was deleted may have a backlog under permits that are retired since.
+        grant.permits_after = grant.permits_after.map(|after| had.permits_after.unwrap_or(after));
         grant.drain_from(had);
     } else if drains && grant.limits_messages() {
         // Draining would open all topics to a node that has none now.
         return Err(conflict(format!(
             "'{node}' has run without a grant, and would lose its backlog beyond this one: grant all topics and no area until it has linked, or use --drop-backlog"
         )));
+    } else if drains && grant.has_only_permits() {
+        grant.draining.push(all_topics());
     }
     let earlier = [grant.draining.len(), grant.draining_areas.len(), grant.draining_regions.len()];
     if earlier.into_iter().any(|count| count > 2 * ITEMS_MAX) {
@@ -348,7 +377,11 @@ impl GrantFields {
                 it.area.map(area_text).unwrap_or_default(),
             ),
             ("host", self.hosts.is_none() && !it.hosts.is_empty(), list(&it.hosts)),
-            ("publish", self.publish.is_none() && it.publish != ["#"], list(&it.publish)),
+            (
+                "publish",
+                self.publish.is_none() && it.publish != Grant::new(it.role, String::new()).publish,
+                list(&it.publish),
+            ),
             (
                 "subscribe",
                 self.subscribe.is_none() && !it.subscribe.is_empty(),
@@ -360,12 +393,20 @@ impl GrantFields {
         .collect()
     }
 
-    fn change(self, mut grant: Grant) -> Result<Grant, ApiError> {
+    /// `retired_at`: no backlog needs the permits that were retired until then, if the grant begins to have permits now.
+    fn change(self, mut grant: Grant, is_first: bool, retired_at: u64) -> Result<Grant, ApiError> {
         let given = |list: Vec<String>| list.into_iter().filter(|it| !it.is_empty()).collect();
         grant.end_draining();
         grant.role = self.role.unwrap_or(grant.role);
         grant.region = self.region.unwrap_or(grant.region);
         grant.hosts = self.hosts.map_or(grant.hosts, given);
+        if grant.role != Role::Rsu {
+            grant.publish.extend(grant.has_only_permits().then(all_topics));
+            grant.permits_after = None;
+        } else if is_first || self.publish.is_some() || grant.permits_after.is_some() {
+            let kept = grant.permits_after.filter(|_| !is_first && !self.drop_backlog);
+            grant.permits_after = kept.or(Some(retired_at));
+        }
         grant.publish = self.publish.map_or(grant.publish, given);
         grant.subscribe = self.subscribe.map_or(grant.subscribe, given);
         if let Some(text) = self.area {
@@ -390,6 +431,10 @@ impl GrantFields {
         grant.subscribe.iter().try_for_each(|it| check_filter("subscribe", it))?;
         Ok(grant)
     }
+}
+
+fn all_topics() -> String {
+    "#".to_owned()
 }
 
 fn check_filter(field: &str, filter: &str) -> Result<(), ApiError> {

@@ -5,8 +5,8 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use verge_broker_core::internal::Freshness;
-use verge_broker_core::internal::Loss;
+use verge_broker_core::hub::Hub;
+use verge_broker_core::internal::{Freshness, Loss, Part};
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_config::Config;
 use verge_config::internal::Configuration;
@@ -98,11 +98,12 @@ impl Host for Admin {
         Box::pin(async {
             // Every shard must be alive to have followed the grant.
             self.counts().await.ok()?;
-            let mut logs = self
-                .store
-                .logs()
-                .ok()
-                .filter(|_| self.shared.extensions.delayed.waiting().0 == 0)?;
+            let held = self.mailboxes.hub.inspect(Hub::holdings).await.ok()?.ok()?;
+            // These messages are in no log yet.
+            let is_logged = [Part::Delayed, Part::Unrouted, Part::WorkQueues]
+                .into_iter()
+                .all(|part| held[part] == 0);
+            let mut logs = self.store.logs().ok().filter(|_| is_logged)?;
             logs.retain(|it| {
                 matches!(it, LogKey::Forward { .. } | LogKey::Outbox { stream: UPLINK_STREAM })
             });

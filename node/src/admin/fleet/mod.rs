@@ -6,7 +6,9 @@ mod confinement;
 mod enrolment;
 mod host;
 mod link_backlogs;
+pub(crate) mod permits;
 mod risks;
+mod secrets;
 mod status;
 mod units;
 

@@ -1,7 +1,7 @@
 //! Refuses the changes of the mesh's configuration that no single node can see to be wrong.
 
 use verge_model::NodeId;
-use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::guard::Caller;
 use verge_service::fleet::program::OFFER_PREFIX;
 use verge_service::fleet::revisions::{BY_INIT, Edit, FILE_PREFIX, Revision, Target};
 use verge_service::fleet::{Fleet, PROGRAM, is_in_file_name};
@@ -97,11 +97,7 @@ impl Change<'_> {
 
     /// A node that passes a request on does not name its caller, so that may be any of its administrators.
     fn lock_out(&self) -> Option<Risk> {
-        let via = self
-            .caller
-            .name
-            .strip_prefix("node ")
-            .filter(|_| self.caller.standing == Standing::Peer);
+        let via = self.caller.name.strip_prefix("node ").filter(|_| self.caller.is_peer);
         let node = via.unwrap_or(self.revision.issuer.as_str());
         let mut lost = self.outcome.nodes.get(node)?.locks_out.iter();
         let administrator = lost.find(|it| via.is_some() || **it == self.caller.name)?.clone();
@@ -140,7 +136,7 @@ fn replaced_file(edits: &[Edit], values: &[Edit]) -> Option<Risk> {
 }
 
 /// Whether the value of a configuration key names the file with this key.
-fn names(edit: &Edit, file: &str) -> bool {
+pub(super) fn names(edit: &Edit, file: &str) -> bool {
     let value =
         edit.value.as_deref().filter(|_| !edit.key.starts_with(FILE_PREFIX)).unwrap_or_default();
     value.split(&format!("@{file}")).skip(1).any(|rest| !rest.starts_with(is_in_file_name))

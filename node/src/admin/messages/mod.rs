@@ -8,6 +8,7 @@ mod link;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
+use verge_access::mark::Mark;
 use verge_access::{Action, Client, Login, Request};
 use verge_broker_core::extension::delayed::is_reserved;
 use verge_broker_core::spans::{TRACEPARENT, TraceParent};
@@ -328,6 +330,7 @@ impl<S: Sync> FromRequestParts<S> for Sender {
         let known = parts.extensions.get::<Caller>().zip(parts.extensions.get::<SocketAddr>());
         let (caller, peer) = known.ok_or(ReasonCode::NotAuthorized)?;
         let principal = if caller.name == ANONYMOUS { "" } else { &caller.name };
+        let mark = caller.stamp.map(Mark::Admin);
         let client_id = format!("api-{:016x}", rand::random::<u64>());
         let trace =
             parts.headers.get(TRACEPARENT).and_then(|it| TraceParent::parse(it.to_str().ok()?));
@@ -335,7 +338,11 @@ impl<S: Sync> FromRequestParts<S> for Sender {
         Ok(Self {
             client: ClientKey { principal: principal.into(), client_id: client_id.into() },
             peer,
-            login: Login { behind_proxy: is_forwarded(&parts.headers), ..Login::default() },
+            login: Login {
+                behind_proxy: is_forwarded(&parts.headers),
+                credentials: Vec::from_iter(mark.map(|mark| Arc::new(mark) as _)),
+                ..Login::default()
+            },
             trace,
         })
     }

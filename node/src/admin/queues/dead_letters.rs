@@ -73,7 +73,7 @@ async fn list(
 ) -> Result<Json<MeshPage<QueueDeadLetter>>, ApiError> {
     let name = Arc::clone(&admin.queue(&name)?.name);
     let own = async |page| own_page(&admin, name, page).await;
-    Ok(Json(match scope.is_mesh(&caller)? {
+    Ok(Json(match scope.is_mesh(&caller) {
         true => admin.merged((&caller, &uri, page), own, |a, b| a.at.cmp(&b.at)).await?,
         false => own(page).await?.into(),
     }))
@@ -90,7 +90,7 @@ async fn replay(
     Query(scope): Query<WideQuery>,
     Body(choice): Body<QueueDeadLetterChoice>,
 ) -> Taken {
-    take(&admin, (&name, "replay"), &choice, scope.is_mesh(&caller)?).await
+    take(&admin, (&name, "replay"), &choice, scope.is_mesh(&caller)).await
 }
 
 /// Delete dead letters of a work queue
@@ -104,7 +104,7 @@ async fn discard(
     Query(scope): Query<WideQuery>,
     Body(choice): Body<QueueDeadLetterChoice>,
 ) -> Taken {
-    take(&admin, (&name, "discard"), &choice, scope.is_mesh(&caller)?).await
+    take(&admin, (&name, "discard"), &choice, scope.is_mesh(&caller)).await
 }
 
 async fn own_page(

@@ -133,7 +133,7 @@ async fn list(
     Query(page): Query<PageQuery>,
     Query(scope): Query<WideQuery>,
 ) -> Result<Json<MeshPage<QueueAnswer>>, ApiError> {
-    let (all, unanswered) = admin.queues(scope.is_mesh(&caller)?).await?;
+    let (all, unanswered) = admin.queues(scope.is_mesh(&caller)).await?;
     Ok(Json(MeshPage { unanswered: Some(unanswered), ..Page::of(all, page).into() }))
 }
 
@@ -146,7 +146,7 @@ async fn show(
     Path(name): Path<String>,
     Query(scope): Query<WideQuery>,
 ) -> Result<Json<QueueAnswer>, ApiError> {
-    let (all, unanswered) = admin.queues(scope.is_mesh(&caller)?).await?;
+    let (all, unanswered) = admin.queues(scope.is_mesh(&caller)).await?;
     let one =
         all.into_iter().find(|it| it.declaration.name == name).ok_or_else(|| unknown(&name))?;
     Ok(Json(QueueAnswer { unanswered: Some(unanswered), ..one }))

@@ -11,7 +11,7 @@ use verge_broker_core::internal::ToShard;
 use verge_broker_core::shard::api::{Answer, ClientFilter, ClientView, Mail, Query, ShardIndex};
 use verge_model::Principal;
 use verge_model::principal::realm_of_mountpoint;
-use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use crate::admin::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
@@ -108,12 +108,11 @@ pub(in crate::admin) async fn clients(
     UrlQuery(scope): UrlQuery<ScopeQuery>,
 ) -> Result<Json<MeshPage<Client>>, ApiError> {
     let filter = Box::new(ClientFilter { ip: address.ip, ..names.into() });
-    let shows_position = caller.standing != Standing::Stranger;
     let order = |a: &Client, b: &Client| (&a.connection, &a.node).cmp(&(&b.connection, &b.node));
     let own = async |page: PageQuery| {
         let (views, total) = admin.some_clients(Query::ClientsOf(filter, page.end())).await?;
         let client = |view: ClientView| Client {
-            position: view.position.filter(|_| shows_position).map(|it| it.degrees().into()),
+            position: view.position.map(|it| it.degrees().into()),
             node: admin.node.node_id.clone(),
             connection: view.into(),
         };

@@ -15,7 +15,7 @@ use utoipa::{IntoParams, ToSchema};
 use verge_broker_core::things::ThingService;
 use verge_model::{NodeId, NodeKey, UnixMillis};
 use verge_runtime::clock::rfc3339;
-use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::guard::Caller;
 use verge_service::admin::metrics::Families;
 use verge_service::admin::page::{ApiError, PAGE_ENTRIES_MAX};
 use verge_things::Status;
@@ -118,8 +118,7 @@ impl Admin {
         if overview.is_complete {
             return own(overview).await;
         }
-        let is_peer =
-            request.extensions().get::<Caller>().is_some_and(|it| it.standing == Standing::Peer);
+        let is_peer = request.extensions().get::<Caller>().is_some_and(|it| it.is_peer);
         match overview.replicas.first().filter(|_| !is_peer).and_then(|it| self.member_name(*it)) {
             Some(replica) => self.forward(&replica, request).await,
             None => Err(ApiError::new(

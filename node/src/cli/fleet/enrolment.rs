@@ -24,7 +24,7 @@ struct GrantArgs {
     /// Name or address by which vehicles reach it, for its certificate; repeatable
     #[arg(long = "host", value_name = "HOST")]
     hosts: Option<Vec<String>>,
-    /// Topics on which it may originate messages; repeatable; at first '#'
+    /// Topics on which it may publish beyond what its clients and the mesh's rules may, as for radios and bridges; repeatable; '' for none
     #[arg(long, value_name = "FILTER")]
     publish: Option<Vec<String>>,
     /// Topics that it may read beyond those of its clients; repeatable; at first none

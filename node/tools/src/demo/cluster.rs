@@ -396,6 +396,8 @@ impl Draft<'_> {
             args.extend(words(&["--join", &join.to_string()]));
         }
         args.extend(words(&["--admin", &reach.admin.to_string()]));
+        // All data is simulated, and the dashboard opens without a key.
+        args.extend(set("admin.trust_loopback", "true"));
         args.extend(set("log.level", self.log));
         args.extend(set("mesh.dev", "true"));
         args.extend(set("settings.issuers", REGIONAL));

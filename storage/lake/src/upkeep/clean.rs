@@ -66,10 +66,8 @@ pub(super) async fn clean(
     let mut data_files = delete(&*store, unused).await?;
     let log_files = delete(&*store, old).await?;
     if let Lake::Dir(dir) = tables.lake() {
-        let table = dir.join(name);
         let cutoff = UNIX_EPOCH + Duration::from_millis(before(wall(), UNCOMMITTED_AGE));
-        let swept = tokio::task::spawn_blocking(move || disk::sweep(&table, cutoff)).await;
-        data_files += swept.map_err(failed)?.map_err(failed)?;
+        data_files += disk::sweep(dir.join(name), cutoff).await.map_err(failed)?.deleted;
     }
     Ok(Cleaned { data_files, log_files })
 }

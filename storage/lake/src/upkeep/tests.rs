@@ -301,8 +301,8 @@ async fn a_longer_retention_that_the_operator_set_is_the_grace_period() {
     kept.trickle(1..=12).await;
     kept.finish(DEFAULTS, wall()).await;
     kept.finish(DEFAULTS, minutes_ahead(170)).await;
-    // Twelve, their merge, and the file of the commit that lost to the operator's.
-    assert_eq!(kept.names_in(PARTITION).len(), 14);
+    // Twelve, and their merge. The commit that lost to the operator's has deleted its file.
+    assert_eq!(kept.names_in(PARTITION).len(), 13);
     kept.finish(DEFAULTS, minutes_ahead(190)).await;
     assert_eq!(kept.names_in(PARTITION).len(), 1);
     let table = kept.upkeep.tables.lock("messages").await.unwrap();

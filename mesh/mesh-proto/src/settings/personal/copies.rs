@@ -184,6 +184,14 @@ impl Copies {
                 exchange.lacks_rules = true;
                 exchange.add_due(keys);
             }
+            PersonalFrame::Withheld(keys) => {
+                for key in keys {
+                    if self.known.contains_key(&key) && self.forget(&key, table, fx) {
+                        Fact::Absent(&key).store(true, &mut fx.batch);
+                        self.know(key, table);
+                    }
+                }
+            }
             PersonalFrame::Open
             | PersonalFrame::Watch(_)
             | PersonalFrame::Unwatch(_)
@@ -216,6 +224,14 @@ impl Copies {
             exchange.due.insert(key.clone());
         }
         self.know(key, table);
+    }
+
+    /// Deletes the copy of a setting. Returns whether there was one.
+    fn forget(&mut self, key: &str, table: &mut Table, fx: &mut Effects) -> bool {
+        let Some(old) = table.forget(key) else { return false };
+        self.groups.replace(Some(&old), None);
+        fx.batch.push(Op::Delete { family: Family::Meta, key: Setting::row_key(key) });
+        true
     }
 
     fn know(&mut self, key: String, table: &Table) {
@@ -310,13 +326,8 @@ impl Copies {
                 self.spared.push_back(key);
                 continue;
             }
-            let old = table.forget(&key);
-            self.groups.replace(old.as_ref(), None);
-            match old {
-                Some(_) => {
-                    fx.batch.push(Op::Delete { family: Family::Meta, key: Setting::row_key(&key) })
-                }
-                None => Fact::Absent(&key).store(false, &mut fx.batch),
+            if !self.forget(&key, table, fx) {
+                Fact::Absent(&key).store(false, &mut fx.batch);
             }
             self.events.push_back(CopyEvent::Dropped(key.clone()));
             evicted.push(key);

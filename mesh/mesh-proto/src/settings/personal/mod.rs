@@ -78,6 +78,8 @@ pub(crate) enum PersonalFrame {
     TooMany(Group),
     /// These have changed, or have joined a group that the leaf has listed.
     Changed(Vec<String>),
+    /// The leaf's copies of these are outdated, and it may not have the present ones.
+    Withheld(Vec<String>),
 }
 
 fn send(to: NodeKey, frame: &PersonalFrame, fx: &mut Effects) {

@@ -127,6 +127,7 @@ impl Watchers {
         match frame {
             PersonalFrame::Watch(keys) => {
                 let (mut answered, mut settings, mut bytes) = (0, Vec::new(), 0);
+                let mut outdated = Vec::new();
                 for (key, has) in keys.iter().take(KEYS_A_FRAME) {
                     if bytes >= PAGE_BYTES {
                         break;
@@ -140,9 +141,13 @@ impl Watchers {
                     let is_withheld = |_: &mut _| matches!(Kind::of(key), Some((Kind::User, it)) if withholds_user(it));
                     if setting.take_if(is_withheld).is_some() {
                         watched.withheld.insert(key.clone());
+                        outdated.extend((*has != 0).then(|| key.clone()));
                     }
                     bytes += setting.map_or(0, Setting::bytes);
                     settings.extend(setting.cloned());
+                }
+                if !outdated.is_empty() {
+                    send(leaf, &PersonalFrame::Withheld(outdated), fx);
                 }
                 send(leaf, &PersonalFrame::Values { answered, settings }, fx);
             }
@@ -161,7 +166,8 @@ impl Watchers {
             | PersonalFrame::Values { .. }
             | PersonalFrame::Listed { .. }
             | PersonalFrame::TooMany(_)
-            | PersonalFrame::Changed(_) => {}
+            | PersonalFrame::Changed(_)
+            | PersonalFrame::Withheld(_) => {}
         }
         Ok(())
     }

@@ -126,6 +126,6 @@ impl Applicant for Absent<'_> {
     }
 
     fn is_banned(&self, topic: &str) -> bool {
-        self.shard.authz.bans(self.author, self.provenance, topic, &self.shared().realms, self.now)
+        self.shard.authz.bans(self.author, self.provenance, topic, self.shared(), self.now)
     }
 }

@@ -96,18 +96,19 @@ impl Shard {
                 tracing::debug!(%error, "authentication failed");
                 ReasonCode::NotAuthorized
             })?;
-            conn.guard.get_or_insert_default().is_file_user = certificate.is_none();
+            conn.guard.get_or_insert_default().password =
+                authn.stamp_of(exchange.name().as_str()).filter(|_| certificate.is_none());
             let principal = certificate.map_or_else(|| exchange.name().to_principal(), Arc::clone);
             return Ok((principal, Proof::Scram(Box::new(exchange), message)));
         }
         let (user, password) = credentials(connect);
         match (certificate, user, authn) {
             (Some(subject), _, _) => Ok((Arc::clone(subject), Proof::None)),
-            (None, Some(user), Some(_)) => {
+            (None, Some(user), Some(authn)) => {
                 let name = name::prepare(user).ok_or(ReasonCode::BadUserNameOrPassword)?;
                 let password = password.unwrap_or_default().into();
                 let principal = name.to_principal();
-                conn.guard.get_or_insert_default().is_file_user = true;
+                conn.guard.get_or_insert_default().password = authn.stamp_of(name.as_str());
                 Ok((principal, Proof::Password(PasswordCheck { name, password })))
             }
             (None, None, Some(_)) if password.is_some() => Err(ReasonCode::BadUserNameOrPassword),

@@ -9,23 +9,27 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use verge_access::context::NameSource;
+use verge_access::mark::Mark;
 use verge_access::policy::Question;
 use verge_access::{Action, Client, Decision, Login, Permission, Policy, Request};
 pub use verge_broker_types::report::logged;
 use verge_model::internal::RULE_PRINCIPAL;
-use verge_model::{Now, Principal};
+use verge_model::{NodeKey, Now, Principal};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Entry;
 
 use super::guard::Guard;
-use crate::realms::Realms;
 use crate::shard::access::provenance::Provenance;
 use crate::shard::api::{ConnId, ShardIndex};
 use crate::shard::connection::Conn;
 use crate::shard::things;
 use crate::shared::NodeShared;
 use crate::things::access::User;
+
+/// What denies a publication that other nodes would not accept from this one.
+pub const BEYOND_GRANT: &str =
+    "the node's grant: publish at a regional node, or grant the unit --publish";
 
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -177,31 +181,39 @@ impl Authorizer {
         std::mem::take(&mut self.denied)
     }
 
-    /// What later bans can name of a connection; nothing where there can be no bans.
+    /// What a later ban or withdrawal can name of a connection; nothing where there can be none.
     #[cold]
-    pub(in crate::shard) fn origin(&self, conn: Option<&Conn>) -> Provenance {
-        let client = conn.filter(|_| self.has_policy()).and_then(|conn| self.client(conn));
-        client.as_ref().map(Provenance::of).unwrap_or_default()
+    pub(in crate::shard) fn origin(&self, conn: Option<&Conn>, node: NodeKey) -> Provenance {
+        let conn = conn.filter(|_| self.has_policy());
+        let Some(client) = conn.and_then(|conn| self.client(conn)) else {
+            return Provenance::default();
+        };
+        let password = conn.and_then(|conn| conn.guard.as_ref()?.password).map(Mark::File);
+        Provenance::of(&client, node, client.login.marks().chain(password).collect())
     }
 
-    /// Whether the author of a Will or a delayed message is banned by now, which is counted.
+    /// Whether the author of a Will or a delayed message is banned by now, or has lost its credential. That is counted.
     pub(in crate::shard) fn bans(
         &self,
         author: &str,
         origin: &Provenance,
         topic: &str,
-        realms: &Realms,
+        shared: &NodeShared,
         now: Now,
     ) -> bool {
         // The topic stands for the realm of a session from before realms.
-        let topic = if realms.has_older_sessions() { topic } else { "" };
+        let topic = if shared.realms.has_older_sessions() { topic } else { "" };
         let is_banned = self.has_policy()
             && (self.policy.directory.bans_author(author, topic, now.wall.0)
-                || origin.is_banned(Principal::of_author(author).0, &self.policy, now));
+                || origin.is_banned(Principal::of_author(author).0, &self.policy, now)
+                || origin.is_withdrawn(&self.policy, shared.node));
         if is_banned {
             self.count_denial(Action::Publish);
             let client_id = logged(Principal::of_author(author).0);
-            tracing::info!(client_id, "a banned client's message was not published");
+            tracing::info!(
+                client_id,
+                "a message was not published: its client is banned, or its credential withdrawn"
+            );
         }
         is_banned
     }
@@ -320,14 +332,15 @@ impl Authorizer {
                 // An option has no mountpoint, and only the bulk form leaves the node.
                 true => {
                     request.topic != crate::keep_alive::BULK_TOPIC
-                        || shared.is_granted_topic(request.topic)
+                        || shared.is_granted_topic(None, request.topic)
                 }
-                false => shared
-                    .is_granted_topic(&[conn.mountpoint().unwrap_or(""), request.topic].concat()),
+                false => shared.is_granted_topic(
+                    Some(&conn.client.as_ref()?.author()),
+                    &[conn.mountpoint().unwrap_or(""), request.topic].concat(),
+                ),
             }
         {
-            let origin =
-                verge_access::policy::Origin { source: "the node's grant".into(), rule: None };
+            let origin = verge_access::policy::Origin { source: BEYOND_GRANT.into(), rule: None };
             return Some(Decision::Decided(Permission::Deny, origin));
         }
         let answers = conn.guard.as_ref().and_then(|guard| Some(&guard.remote.as_ref()?.answers));

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_access::mark::PASSWORD_WITHDRAWN;
 use verge_access::policy::{Answer, Question};
 use verge_access::{Action, Request};
 use verge_model::principal::realm_of_mountpoint;
@@ -102,6 +103,7 @@ impl Shard {
                 origin: Origin::DeclaredWill,
                 named,
                 mounted: None,
+                author: None,
                 payload: &will.payload,
                 qos: will.qos,
                 retain: will.retain,
@@ -372,17 +374,14 @@ impl Shard {
             return Some((Banned, AdministrativeAction, "the client is banned"));
         }
         let guard = conn.guard.as_ref()?;
-        let is_deleted = guard.is_file_user
-            && self
-                .config
-                .terms
-                .authn
-                .as_ref()
-                .zip(client.username)
-                .is_some_and(|(users, name)| !users.has_user(name));
-        let withdrawn = client.login.credentials.iter().find_map(|it| it.withdrawn());
+        let users = self.config.terms.authn.as_ref().zip(client.username);
+        let is_changed = guard
+            .password
+            .zip(users)
+            .is_some_and(|(stamp, (users, name))| users.stamp_of(name) != Some(stamp));
+        let withdrawn = self.authz.policy().withdrawal(client.username, client.login);
         let expired = conn.has_expired(now).then_some(EXPIRED);
-        let cause = withdrawn.or(is_deleted.then_some("the user was deleted")).or(expired)?;
+        let cause = withdrawn.or(is_changed.then_some(PASSWORD_WITHDRAWN)).or(expired)?;
         Some((NotAuthorized, NotAuthorized, cause))
     }
 

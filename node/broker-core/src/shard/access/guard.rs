@@ -62,8 +62,8 @@ pub(in crate::shard) struct Guard {
     pub(super) lease: Option<Box<crate::leases::holdings::Hold>>,
     /// At a leaf, what a server says of its last SUBSCRIBE.
     pub(super) consent: Option<Box<super::consent::Consent>>,
-    /// The shard authenticated the client against `auth.users_file`.
-    pub(super) is_file_user: bool,
+    /// The stamp of its password, if the shard authenticated it against `auth.users_file`.
+    pub(super) password: Option<verge_access::mark::Stamp>,
     /// The client is not read until a back end answers.
     pub(in crate::shard) is_paused: bool,
     /// The same, until its realm may publish again.

@@ -14,7 +14,7 @@
 //! | `enforce` | admits, refuses, pauses and disconnects clients |
 //! | `guard` | the login and cached decisions of one connection |
 //! | `leases` | a unit's leases for its connections |
-//! | `provenance` | what bans can name of the author of a Will or a delayed message |
+//! | `provenance` | what bans and withdrawals can name of the author of a Will or a delayed message |
 //! | `publish_limits` | checks a PUBLISH against them, and refuses it |
 //! | `quota` | the quotas of realms |
 //! | `realm_rate` | the rates at which a realm may publish |

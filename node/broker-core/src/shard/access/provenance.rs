@@ -1,21 +1,25 @@
-//! What bans can name of the connection that left a Will or a delayed message, besides its ClientId.
+//! The connection that left a Will or a delayed message, as far as bans and withdrawn credentials concern it.
 //!
 //! A Will carries it in its record. A delayed message has it as a row of its own in `meta`.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use verge_access::directory::copies::Pin;
+use verge_access::mark::Mark;
 use verge_access::{Certificate, Client, Login, Policy};
 use verge_model::internal::writer::Writer;
-use verge_model::{MessageId, Now};
+use verge_model::{MessageId, NodeKey, Now};
 use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, Op, Store};
 
-/// No [`Facts`] begin with this byte.
+/// The bytes before the parts that follow the [`Facts`], which begin with neither.
 const WRITER: u8 = 0xff;
+const CREDENTIALS: u8 = 0xfe;
 
-/// [`Facts`], and for a retained Will its writer, in postcard's encoding. It is empty for a message from an earlier release.
+/// [`Facts`], for a retained Will its writer, and its [`Credentials`], in postcard's encoding. Each may be absent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::shard) struct Provenance(Box<[u8]>);
 
@@ -29,8 +33,23 @@ struct Facts<'a> {
     fingerprint: Option<[u8; 32]>,
 }
 
+#[derive(Serialize, Deserialize)]
+struct Credentials {
+    /// The node that checked them.
+    node: NodeKey,
+    marks: Vec<Mark>,
+}
+
+/// A [`Provenance`] as it is read.
+struct Parts<'a> {
+    facts: Option<Facts<'a>>,
+    writer: Option<Writer>,
+    /// The encoded [`Credentials`], with the byte before them.
+    rest: &'a [u8],
+}
+
 impl Provenance {
-    pub(in crate::shard) fn of(client: &Client<'_>) -> Self {
+    pub(in crate::shard) fn of(client: &Client<'_>, node: NodeKey, marks: Vec<Mark>) -> Self {
         let certificate = client.login.certificate.as_ref();
         let facts = Facts {
             username: client.username,
@@ -40,7 +59,11 @@ impl Provenance {
             common_name: certificate.and_then(|it| it.common_name.as_deref()),
             fingerprint: certificate.and_then(|it| it.fingerprint),
         };
-        Self(postcard::to_stdvec(&facts).expect("postcard encodes every field").into())
+        let bytes = match marks.is_empty() {
+            true => postcard::to_stdvec(&facts),
+            false => postcard::to_stdvec(&(facts, CREDENTIALS, Credentials { node, marks })),
+        };
+        Self(bytes.expect("postcard encodes every field").into())
     }
 
     pub(in crate::shard) fn from_bytes(bytes: &[u8]) -> Self {
@@ -52,18 +75,52 @@ impl Provenance {
     }
 
     pub(in crate::shard) fn add_writer(&mut self, writer: Writer) {
-        let bytes = postcard::to_extend(&(WRITER, writer), self.as_bytes().to_vec());
-        *self = Self(bytes.expect("postcard encodes every field").into());
+        let rest = self.parts().rest;
+        let facts = &self.0[..self.0.len() - rest.len()];
+        let bytes = postcard::to_extend(&(WRITER, writer), facts.to_vec());
+        *self = Self([&bytes.expect("postcard encodes every field"), rest].concat().into());
     }
 
     pub(in crate::shard) fn writer(&self) -> Option<Writer> {
-        let bytes = self.as_bytes();
-        let rest = postcard::take_from_bytes::<Facts<'_>>(bytes).map_or(bytes, |(_, rest)| rest);
-        postcard::from_bytes(rest.strip_prefix(&[WRITER])?).ok()
+        self.parts().writer
+    }
+
+    /// Keeps its built-in user at a leaf, so that a change of the password is heard of.
+    pub(in crate::shard) fn pin(&self, policy: &Policy) -> Option<Arc<Pin>> {
+        let (name, Credentials { marks, .. }) = self.credentials()?;
+        marks.iter().find(|mark| matches!(mark, Mark::Builtin(_)))?;
+        policy.directory.pin(name)
+    }
+
+    /// Whether a credential of its client is withdrawn, as far as the node `here` can tell.
+    pub(super) fn is_withdrawn(&self, policy: &Policy, here: NodeKey) -> bool {
+        self.credentials().is_some_and(|(name, Credentials { node, marks })| {
+            let mut known = marks.iter().filter(|mark| node == here || !mark.is_local());
+            known.any(|mark| policy.has_withdrawn(name, mark))
+        })
+    }
+
+    pub(in crate::shard) fn has_credentials(&self) -> bool {
+        self.credentials().is_some()
+    }
+
+    fn credentials(&self) -> Option<(&str, Credentials)> {
+        let Parts { facts, rest, .. } = self.parts();
+        let credentials = postcard::from_bytes(rest.strip_prefix(&[CREDENTIALS])?).ok()?;
+        Some((facts?.username.unwrap_or_default(), credentials))
+    }
+
+    fn parts(&self) -> Parts<'_> {
+        let (facts, rest) = postcard::take_from_bytes(&self.0).ok().unzip();
+        let rest = rest.unwrap_or(&self.0);
+        let writer =
+            rest.strip_prefix(&[WRITER]).and_then(|bytes| postcard::take_from_bytes(bytes).ok());
+        let (writer, after) = writer.unzip();
+        Parts { facts, writer, rest: after.unwrap_or(rest) }
     }
 
     pub(super) fn is_banned(&self, client_id: &str, policy: &Policy, now: Now) -> bool {
-        let Ok(facts) = postcard::from_bytes::<Facts<'_>>(&self.0) else { return false };
+        let Some(facts) = self.parts().facts else { return false };
         let certificate = Certificate {
             common_name: facts.common_name.map(Into::into),
             fingerprint: facts.fingerprint,
@@ -126,7 +183,7 @@ mod tests {
             listener: "",
             login: Login::none(),
         };
-        let (origin, mut batch) = (Provenance::of(&client), Batch::new());
+        let (origin, mut batch) = (Provenance::of(&client, NodeKey(1), Vec::new()), Batch::new());
         let ids = [1, 2].map(|byte| MessageId::from_bytes([byte; MessageId::BYTES]));
         ids.iter().for_each(|id| origin.put(*id, &mut batch));
         origin.delete(ids[1], &mut batch);

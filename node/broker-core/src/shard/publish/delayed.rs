@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_access::Policy;
+use verge_access::directory::copies::Pin;
 use verge_model::{MessageId, Millis, Now, UnixMillis, client_id_of};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -56,6 +58,8 @@ pub(in crate::shard) struct DelayedMessage {
     pub(super) stored: bool,
     /// Its connection. That of a stored message has a row too.
     pub(super) origin: Provenance,
+    /// At a leaf, keeps the copy of its user.
+    pub(super) user: Option<Arc<Pin>>,
     /// Its share of its realm's `queued_bytes_max`.
     pub(super) charge: Option<Charge>,
 }
@@ -82,7 +86,20 @@ pub(in crate::shard) struct Delayed {
     /// Requests for shadows and jobs that are due, by the thing for whose room they wait.
     held: BTreeMap<String, VecDeque<DelayedMessage>>,
     armed: Due,
+    /// After a start with messages of clients whose credentials may have been withdrawn meanwhile.
+    catching_up: Option<CatchingUp>,
 }
+
+/// Messages wait while the node's settings are behind, and until it has applied them.
+#[derive(Debug)]
+struct CatchingUp {
+    /// A node that is cut off waits no longer.
+    latest: Millis,
+    until: Millis,
+}
+
+const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(15);
+const APPLYING_TIME: Duration = Duration::from_secs(3);
 
 /// A message that waits, as the store has it.
 #[derive(Debug)]
@@ -122,6 +139,7 @@ impl Delayed {
             due,
             stored,
             origin: Provenance::default(),
+            user: None,
             charge: None,
         })
     }
@@ -153,6 +171,7 @@ impl Delayed {
         &mut self,
         restored: RestoredDelayed,
         shared: &NodeShared,
+        policy: &Policy,
         now: Now,
         timers: &mut Timers,
     ) -> Result<(), BadRecord> {
@@ -160,8 +179,14 @@ impl Delayed {
         let message = Arc::new(message_from_record(record.message)?);
         shared.extensions.delayed.take_stored(message.queue_bytes());
         let usage = shared.realms.usage_of_author(&message.publisher);
+        let origin = Provenance::load(message.id, shared.store());
+        if origin.has_credentials() {
+            self.catching_up =
+                Some(CatchingUp { latest: now.mono + CATCH_UP_WAIT_MAX, until: now.mono });
+        }
         let delayed = DelayedMessage {
-            origin: Provenance::load(message.id, shared.store()),
+            user: origin.pin(policy),
+            origin,
             charge: usage.map(|usage| Charge::new(usage, message.queue_bytes())),
             message,
             expiry_secs: record.message_expiry_secs,
@@ -226,6 +251,25 @@ impl Delayed {
             due_at: delayed.due_at,
         };
         self.held.values().flatten().chain(self.waiting.values()).map(view).collect()
+    }
+
+    /// Whether due messages must wait for the mesh's withdrawals. If so, the timer is set again.
+    pub(super) fn awaits_settings(
+        &mut self,
+        is_behind: bool,
+        now: Millis,
+        timers: &mut Timers,
+    ) -> bool {
+        self.catching_up.take_if(|wait| now >= wait.latest);
+        let Some(wait) = &mut self.catching_up else { return false };
+        if is_behind {
+            wait.until = now + APPLYING_TIME;
+        }
+        if now < wait.until {
+            self.armed = Due::NEVER;
+            timers.rearm(&mut self.armed, now + HELD_PERIOD, Timer::Delayed);
+        }
+        now < wait.until
     }
 
     fn arm(&mut self, timers: &mut Timers) {

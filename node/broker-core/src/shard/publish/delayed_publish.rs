@@ -41,7 +41,7 @@ impl Shard {
         restored: RestoredDelayed,
         now: Now,
     ) -> Result<(), BadRecord> {
-        self.delayed.restore(restored, &self.shared, now, &mut self.timers)
+        self.delayed.restore(restored, &self.shared, self.authz.policy(), now, &mut self.timers)
     }
 
     /// A PUBLISH to be published later: acknowledged when it is stored.
@@ -74,7 +74,8 @@ impl Shard {
         let promise = self.shared.rules.for_topic(draft.topic.as_str()).promise;
         let promise = promise.or(conn.map(|conn| conn.listener.promise));
         let usage = conn.and_then(|conn| conn.usage().cloned());
-        let deferral = Deferral { delay, provenance: self.authz.origin(conn), usage };
+        let deferral =
+            Deferral { delay, provenance: self.authz.origin(conn, self.shared.node), usage };
         let Some(stored) = self.take_later(admitted, draft, deferral, now) else {
             // While none waits, it is one that the node would never take.
             return match self.shared.extensions.delayed.waiting() {
@@ -127,6 +128,7 @@ impl Shard {
         let mut delayed =
             Delayed::reserve(message, expiry_secs, delay, &self.shared.extensions, now)?;
         delayed.charge = usage.map(|usage| Charge::new(usage, delayed.bytes()));
+        delayed.user = provenance.pin(self.authz.policy());
         delayed.origin = provenance;
         let stored = delayed.stored;
         if stored {
@@ -141,6 +143,10 @@ impl Shard {
 
     /// Publishes the messages that are due.
     pub(in crate::shard) fn delayed_timeout(&mut self, now: Now) {
+        let is_behind = self.shared.catch_up().settings == crate::catch_up::Freshness::Behind;
+        if self.delayed.awaits_settings(is_behind, now.mono, &mut self.timers) {
+            return;
+        }
         for delayed in self.delayed.take_due(now.mono, &self.shared.things, &mut self.timers) {
             self.publish_delayed(delayed, now);
         }

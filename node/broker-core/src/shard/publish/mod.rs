@@ -494,6 +494,7 @@ fn publication_of<'a>(
         origin,
         named,
         mounted: None,
+        author: None,
         payload,
         properties: publish.properties.as_deref(),
         qos,

@@ -211,7 +211,11 @@ impl Ocsp {
                     *answer = Answer { status: Some((status, until)), due: renewal.min(until) };
                 }
                 Err(cause) => {
-                    tracing::warn!(url = watched.url, cause, "an OCSP request failed");
+                    tracing::warn!(
+                        url = verge_config::secrets::shown_url(&watched.url),
+                        cause,
+                        "an OCSP request failed"
+                    );
                     answer.due = now_secs() + RETRY_SECS.min(self.refresh_secs);
                 }
             }

@@ -14,7 +14,7 @@ fn of_cars(after: u64, cars: &[&str]) -> StreamRows {
 }
 
 fn subject(client_id: &str) -> Subject {
-    Subject { client_id: client_id.into(), ..Subject::default() }
+    Subject { name: client_id.into(), ..Subject::default() }
 }
 
 async fn erase_from(lake: &TempLake, client_id: &str, extent: Extent) -> Erased {
@@ -60,6 +60,34 @@ async fn nothing_of_a_client_is_left_and_ingestion_goes_on_from_its_watermark() 
     assert_eq!(resume(&mut lake.sink(), "a", 1).await, 5);
     let left = lake.ask("SELECT seq FROM messages ORDER BY 1", Format::Csv).await;
     assert_eq!(left, "seq\n2\n4\n5\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn security_older_rows_that_arrive_later_stay_out_and_no_draft_is_left() {
+    let lake = TempLake::new();
+    let mut sink = lake.sink();
+    commit(&mut sink, &[of_cars(0, &["car-1", "car-2"])]).await;
+    for draft in ["tmp", "tmp#1"] {
+        std::fs::write(
+            lake.dir.path().join(format!("messages/_delta_log/.{:032x}.{draft}", 1)),
+            "car-1",
+        )
+        .unwrap();
+    }
+    assert_eq!(erase_from(&lake, "car-1", Extent::History).await.gone, Gone::Now);
+
+    let mut backlog = of_cars(2, &["car-1", "car-2"]);
+    backlog.rows.iter_mut().for_each(|(_, row)| row.published_at = UnixMillis(wall().0 - 60_000));
+    assert_eq!(commit(&mut sink, &[backlog]).await, [4]);
+    assert_eq!(files_with(lake.dir.path(), "car-1"), 0);
+
+    let mut new = of_cars(4, &["car-1"]);
+    new.rows[0].1.published_at = UnixMillis(wall().0 + 1);
+    commit(&mut lake.sink(), &[new]).await;
+    assert_eq!(lake.seqs().await, ["a/1: 2 4 5"]);
+
+    std::fs::write(lake.dir.path().join("messages/export.csv"), "car-2,48.1").unwrap();
+    assert_eq!(erase_from(&lake, "car-2", Extent::History).await.gone, Gone::Never);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,8 @@
-//! What is left of a client once its rows are deleted: files that left the table, the change data
-//! feed, and the statistics of files in the log.
+//! What is left of a client once its rows are deleted: drafts, files that left the table, the change
+//! data feed, and the statistics of files in the log.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use deltalake::DeltaTable;
 use deltalake::arrow::util::display::{ArrayFormatter, FormatOptions};
@@ -15,13 +15,17 @@ use verge_runtime::clock::wall;
 
 use super::{Erased, Extent, Gone, Subject};
 use crate::delta_log::{self, LOG};
-use crate::lake::load;
+use crate::disk;
+use crate::lake::{Lake, load};
 use crate::table::{TableError, UNCOMMITTED_AGE, failed};
 use crate::tables::Tables;
 use crate::upkeep::clean::{self, CHANGE_DATA};
 use crate::upkeep::delete::Choose;
 use crate::upkeep::history::{self, Kept};
 use crate::upkeep::{CLEAN_INTERVAL_MAX, before, read};
+
+/// A draft that has not been written to for so long has lost its writer, or fails it once.
+const DRAFT_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The search of one table's directory.
 pub(super) struct Search<'a> {
@@ -34,6 +38,10 @@ pub(super) struct Search<'a> {
 impl Search<'_> {
     /// Returns the number of old files, and when all is gone.
     pub(super) async fn run(&self, extent: Extent) -> Result<Erased, TableError> {
+        if extent != Extent::Count {
+            self.delete_drafts().await?;
+        }
+        let mut erased = Erased::default();
         let unloaded = self.tables.lock(self.name).await?.unloaded();
         let store = unloaded.object_store();
         // Listed first, so that a file which the snapshot lacks is not simply newer than that.
@@ -42,7 +50,6 @@ impl Search<'_> {
         let state = latest.snapshot()?;
         let properties = state.metadata().configuration();
         let kept = Kept::of(properties);
-        let mut erased = Erased::default();
 
         let (live, removed) = named_files(&latest).await?;
         let mut due = Vec::new();
@@ -50,6 +57,13 @@ impl Search<'_> {
             let path: &str = object.location.as_ref();
             let is_live = live.contains(clean::key(path)) && !path.starts_with(CHANGE_DATA);
             let is_old = path.ends_with(".parquet") && !path.starts_with(LOG) && !is_live;
+            let is_known = is_live
+                || is_old
+                || clean::log_file(path).is_some()
+                || object.location.filename().is_some_and(disk::is_draft);
+            if !is_known && self.is_in_log_file(&store, path).await? {
+                erased.gone = Gone::Never;
+            }
             if !is_old || !self.has_rows(&store, path).await? {
                 continue;
             }
@@ -76,7 +90,7 @@ impl Search<'_> {
         });
         let mut log: Vec<_> = log.filter(|(of, _)| *of < version).collect();
         log.sort();
-        // The statistics of a file have least and greatest values, also where they lack the ClientId.
+        // The statistics of a file have least and greatest values, also where they lack the name.
         let mut is_in_log = erased.old_files > 0 && !log.is_empty();
         for (_, location) in log.iter().rev() {
             is_in_log = is_in_log || self.is_in_log_file(&store, location.as_ref()).await?;
@@ -97,6 +111,18 @@ impl Search<'_> {
             erased.gone = erased.gone.max(after(kept.log));
         }
         Ok(erased)
+    }
+
+    /// A draft may be cut off anywhere, so none is read.
+    async fn delete_drafts(&self) -> Result<(), TableError> {
+        let Lake::Dir(dir) = self.tables.lake() else { return Ok(()) };
+        let now = UNIX_EPOCH + Duration::from_millis(wall().0);
+        if disk::sweep(dir.join(self.name), now - DRAFT_PATIENCE).await.map_err(failed)?.left > 0 {
+            tokio::time::sleep(DRAFT_PATIENCE).await;
+            // A writer deletes a later one with erased rows itself.
+            disk::sweep(dir.join(self.name), now).await.map_err(failed)?;
+        }
+        Ok(())
     }
 
     async fn has_rows(&self, store: &ObjectStoreRef, path: &str) -> Result<bool, TableError> {
