@@ -100,6 +100,7 @@ class Client:
         user_properties=(),
         password=None,
         will=None,
+        anonymous=False,
     ):
         self.name, self.is_v5 = name, version == mqtt.MQTTv5
         self.changed = threading.Condition()
@@ -107,7 +108,7 @@ class Client:
         self.paho = mqtt.Client(
             mqtt.CallbackAPIVersion.VERSION2, name, protocol=version, reconnect_on_failure=False
         )
-        self.paho.username_pw_set(name, password)
+        self.paho.username_pw_set(None if anonymous else name, password)
         if will:
             self.paho.will_set(*will, qos=1)
         self.paho.on_connect = lambda _c, _u, flags, code, _p: self.note("CONNACK", (flags, code))
@@ -203,10 +204,10 @@ class MeshTest(unittest.TestCase):
         cls.addClassCleanup(cls.site.doCleanups)
 
     @classmethod
-    def wait_for_links(cls, nodes):
+    def wait_for_links(cls, nodes, **options):
         for node in nodes:
             node.wait_until_ready()
-        clients = [Client(node, f"link-{next(NUMBERS)}") for node in nodes]
+        clients = [Client(node, f"link-{next(NUMBERS)}", **options) for node in nodes]
         for one, other in itertools.permutations(clients, 2):
             one.sync(other)
         for client in clients:

@@ -31,6 +31,10 @@ cache_max = 4
 [warnings]
 roles = ["police"]
 
+[auth]
+users_file = "users"
+allow_anonymous = "always"
+
 [authz]
 acl_file = "acl.toml"
 
@@ -67,13 +71,18 @@ class Signatures(MeshTest):
         ):
             (cls.site.dir / name).write_bytes(forms[place % 3](holder.encoded))
         (cls.site.dir / "acl.toml").write_text(ACL)
+        cls.site.run_program("verge", "passwd", "users", "patrol", stdin="a-password\n")
         (cls.site.dir / "node.toml").write_text(
             Path(__file__).with_name("node.toml").read_text() + CONFIG
         )
         at = ["--config", "node.toml", "--position"]
         cls.near = Node(cls.site, "near", [*at, str(road(0))])
         cls.far = Node(cls.site, "far", [*at, str(road(30_000))], cls.near)
-        cls.wait_for_links([cls.near, cls.far])
+        cls.wait_for_links([cls.near, cls.far], anonymous=True)
+
+    def connect(self, node, name=None, **options):
+        login = {"password": "a-password"} if name == "patrol" else {"anonymous": True}
+        return super().connect(node, name, **login, **options)
 
     def setUp(self):
         super().setUp()

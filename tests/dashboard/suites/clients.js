@@ -159,7 +159,7 @@ export function clientsSuite() {
     await consent.check();
     await field(dialog, 'Value').fill('car-9/car-9');
     await button(dialog, 'Ban').click();
-    await shows(dialog, 'names a session');
+    await shows(dialog, 'is how lists show a session');
     assert.deepEqual(await until(), [null]);
 
     await field(dialog, 'Value').fill('car-9');

@@ -167,7 +167,7 @@ export function fleetSuite() {
     await button(rowWith(grants, 'rsu-17'), 'Edit').click();
     await field(page, 'May publish on').fill(`road/#\n${HOSTILE}`);
     await confirm(page, 'Save');
-    await shows(grants, 'rsu-17 Roadside munich 48.1,11.5,500 any', `may road/# ${HOSTILE}`);
+    await shows(grants, 'rsu-17 Roadside munich 48.1,11.5,500 any', `any road/# ${HOSTILE}`);
     await assertNoMarkup(page);
 
     await button(page, 'Make join token').click();
