@@ -219,7 +219,10 @@ impl Guard {
         }
         let is_open = is_file(path)
             || matches!(path, "/healthz" | "/readyz")
-            || path == "/metrics" && is_local && credentials.automatic.is_some();
+            || path == "/metrics"
+                && is_local
+                && credentials.automatic.is_some()
+                && !headers.contains_key(header::AUTHORIZATION);
         if is_open {
             return Ok(Caller::local(ANONYMOUS, AdminRole::Viewer, None));
         } else if !credentials.are_required() {
