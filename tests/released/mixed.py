@@ -6,6 +6,7 @@ import random
 import re
 import socket
 import time
+import unittest
 import urllib.error
 from pathlib import Path
 from string import Template
@@ -18,6 +19,10 @@ from nodes import MeshTest, Node
 
 OLD, NEW = "old", "new"
 PROGRAMS = {OLD: Path(os.environ["RELEASED_DIR"]), NEW: Path(os.environ["BIN_DIR"])}
+# For what a node does beside one that has no leaves, thinning or resumed jobs.
+beside_098d7d9 = unittest.skipUnless(
+    os.environ["RELEASED_COMMIT"].startswith("098d7d9"), "needs make test-released RELEASED=098d7d9"
+)
 CONFIG = Template(Path(__file__).with_name("node.toml").read_text())
 
 # Below the ports of outgoing connections, so that none is taken while its node is down, and below
@@ -48,7 +53,7 @@ class Member(Node):
     """A node that starts with the program of its `release`."""
 
     def __init__(self, site, name, release, role, metres, seeds):
-        self.site, self.name, self.release = site, name, release
+        self.site, self.name, self.release, self.role = site, name, release, role
         self.admin, self.mesh, self.files = (lasting_address() for _ in range(3))
         self.port = lasting_port()
         # The listeners of two realms, which a `Client` takes in place of a node.
@@ -108,6 +113,11 @@ class Member(Node):
             and it["lag"]["route_operations"] in in_step
             and it["lag"]["registry_entries"] == 0
         }
+
+
+def regionals(nodes):
+    """Those that list everything. A unit lists only the users and retained messages that it has fetched."""
+    return [node for node in nodes if node.role == "regional"]
 
 
 class Side(NamedTuple):

@@ -15,6 +15,7 @@ from actions import (
     take_all,
 )
 from messages import Denm, road
+from mixed import regionals
 
 ALICE = {"name": "alice", "password": PASSWORD, "persistent": True}
 DENMS = "road/v2x/denm"
@@ -60,7 +61,7 @@ class State:
         becomes(nodes, lambda it: shadow(it, "van"), (1, SHADOW))
         becomes(nodes, lambda it: executions(it, "wipers"), {"van": "IN_PROGRESS"})
         becomes(nodes, lambda it: downloaded_hash(it, self.file), self.file)
-        becomes(nodes, lambda it: it.retained("signs/#"), ["signs/kept"])
+        becomes(regionals(nodes), lambda it: it.retained("signs/#"), ["signs/kept"])
         becomes(nodes, lambda it: len(it.warnings("road")), 1)
         for node in nodes:
             client = self.test.connect(node)

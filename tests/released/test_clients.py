@@ -3,7 +3,7 @@
 import socket
 
 from actions import PASSWORD, add_user, login, publish_some
-from mixed import FromNew, FromOld
+from mixed import FromNew, FromOld, regionals
 
 
 class Clients:
@@ -11,13 +11,13 @@ class Clients:
         sender, other = self.connect(self.here.unit), self.connect(self.there.unit)
         for topic in "signs/replaced", "signs/removed":
             other.publish(topic, b"earlier", retain=True)
-        self.assert_becomes(self.nodes, lambda it: len(it.retained("signs/#")), 2)
+        self.assert_becomes(regionals(self.nodes), lambda it: len(it.retained("signs/#")), 2)
         properties = {"ContentType": "text/plain", "UserProperty": [("lane", "2")]}
         sender.publish("signs/replaced", b"later", retain=True, **properties)
         sender.publish("signs/removed", b"", retain=True)
-        self.assert_becomes(self.nodes, lambda it: it.retained("signs/#"), ["signs/replaced"])
-        for node in self.there:
-            (message,) = self.subscriber(node, "signs/#", sender).take(1)
+        self.assert_becomes(regionals(self.nodes), lambda it: it.retained("signs/#"), ["signs/replaced"])
+        for node in self.nodes:
+            (message,) = self.assert_gets(self.subscriber(node, "signs/#", sender), [b"later"], sender)
             self.assertEqual((message.payload, message.retain), (b"later", True))
             self.assertEqual({it: getattr(message.properties, it) for it in properties}, properties)
 
@@ -41,7 +41,7 @@ class Clients:
 
     def test_a_session_follows_its_principal_and_no_namesake_of_another_realm(self):
         add_user(self.here.regional, "alice")
-        self.assert_becomes(self.nodes, lambda it: len(it.items("users")), 1)
+        self.assert_becomes(regionals(self.nodes), lambda it: len(it.items("users")), 1)
         sender = self.connect(self.there.regional)
         options = {"name": "alice", "password": PASSWORD, "persistent": True}
         self.subscriber(self.here.unit.north, "mail", sender, **options).close()

@@ -3,7 +3,7 @@
 import json
 
 from actions import ask, executions, shadow
-from mixed import NEW, PROGRAMS, FromNew, FromOld
+from mixed import NEW, PROGRAMS, FromNew, FromOld, beside_098d7d9
 
 
 class Things:
@@ -52,6 +52,7 @@ class ThingsFromOld(Things, FromOld):
 
 
 class ThingsFromNew(Things, FromNew):
+    @beside_098d7d9
     def test_a_stopped_job_is_resumed_beside_the_release_only_by_force(self):
         self.assert_becomes(self.nodes, lambda it: shadow(it, "car"), 404)
         car, regional = self.connect(self.here.unit, "car"), self.here.regional

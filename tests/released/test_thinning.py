@@ -1,9 +1,10 @@
 """A subscription with `$every/` whose session visits a node of the previous release."""
 
-from mixed import FromNew
+from mixed import FromNew, beside_098d7d9
 
 
 class Thinning(FromNew):
+    @beside_098d7d9
     def test_the_previous_release_sends_everything_and_hands_the_period_back(self):
         car = self.connect(self.here.unit, "car", persistent=True)
         self.assertEqual(car.subscribe("$every/3600000/traffic/control/speed"), 0)

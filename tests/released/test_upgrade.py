@@ -3,7 +3,7 @@
 from itertools import pairwise
 
 from harness import DEADLINE_SECONDS
-from mixed import NEW, OLD, PROGRAMS, Member, MixedTest
+from mixed import NEW, OLD, PROGRAMS, Member, MixedTest, beside_098d7d9
 from state import State
 from traffic import Traffic
 
@@ -28,6 +28,7 @@ class Upgrade(MixedTest):
             self.state.assert_is_at([node])
         self.assert_all_is_intact()
 
+    @beside_098d7d9
     def test_an_upgraded_mesh_stays_full_until_the_key_and_yields_to_an_old_node(self):
         for node in self.nodes:
             node.kill()
@@ -68,9 +69,9 @@ class Upgrade(MixedTest):
         cars = self.traffic.at(node)
         node.verge("backup", "--admin", node.admin, self.site.dir / f"{node.name}.backup")
         self.site.run_program(PROGRAMS[NEW] / "verge", "check", node.config)
-        node.ctl("drain")
         # It exits once it is drained, which the site would report as a failure.
         process = self.site.servers.pop(node.name)
+        process.terminate()
         try:
             self.site.until("the vehicles are sent away", lambda: not any(it.node for it in cars))
             self.traffic.move(dict.fromkeys(cars, neighbour))

@@ -3,13 +3,13 @@
 import json
 
 from actions import PASSWORD, add_user, publish_some
-from mixed import NEW, OLD, PROGRAMS, FromOld, lasting_address
+from mixed import NEW, OLD, PROGRAMS, FromOld, lasting_address, regionals
 
 
 class Uplink(FromOld):
     def test_each_message_is_in_the_table_once_through_an_upgrade_of_the_cloud_tier(self):
         add_user(self.here.regional, "alice")
-        self.assert_becomes(self.nodes, lambda it: len(it.items("users")), 1)
+        self.assert_becomes(regionals(self.nodes), lambda it: len(it.items("users")), 1)
         options = [
             *("--node-id", "cloud", "--data-dir", "cloud", "--lake", "lake"),
             *("--admin", lasting_address(), "--mesh-listen", lasting_address()),
