@@ -211,7 +211,8 @@ impl Node {
         access.witness().set_guard(admin_server.guard());
         access.witness().set_tls(live.as_ref());
         let users = access.users();
-        let passwords = users.as_ref().map(|it| PasswordThreads::spawn(it, clock)).transpose()?;
+        let passwords =
+            users.as_ref().map(|users| PasswordThreads::spawn(users, clock)).transpose()?;
         let store = Arc::new(store::open(&config)?);
         Readers::Owner.restrict(&config.node.data_dir);
         let of_fleet = |error: FleetError| StartError::Access(error.to_string());

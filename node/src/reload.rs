@@ -443,7 +443,7 @@ impl State {
         let material = has_tls.then(|| Material::load(&wanted.tls)).transpose();
         let mut material = material.map_err(ListenError::from)?;
         let access = doors.doorman.access.prepare(&wanted).map_err(ReloadError::Access)?;
-        let admin = Rules::load(&wanted).map_err(ReloadError::Access)?;
+        let admin = Rules::load(&wanted).map_err(|error| ReloadError::Access(error.to_string()))?;
         if let Some(rules) = &self.rules {
             rules.catalog().check(&wanted.rules).map_err(ReloadError::Access)?;
         }

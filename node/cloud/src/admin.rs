@@ -199,7 +199,7 @@ fn own_status(state: &AdminState, extras: &Extras) -> Option<fleet::Status> {
         .problem(instant())
         .map(|it| Alarm::new("storage", it.to_string()));
     let failing = extras.sinks.warnings().chain(extras.sources.iter().flat_map(|it| it.warnings()));
-    let warnings = failing.map(|it| Alarm::new("warning", it));
+    let warnings = failing.map(|message| Alarm::new("warning", message));
     Some(reloader.fleet.status(&(state.expiries)(), warnings.chain(lake).collect()))
 }
 

@@ -43,7 +43,7 @@ pub fn problems(config: &Config) -> Vec<String> {
     if lines.is_empty() {
         let identity = config.mesh.is_on().then(|| identity_anew(&config.mesh, &config.node.id));
         lines.extend(identity.and_then(Result::err).map(|it| it.to_string()));
-        lines.extend(Rules::load(config).err());
+        lines.extend(Rules::load(config).err().map(|error| error.to_string()));
     }
     lines.extend(level(config).err().map(|it| it.to_string()));
     lines

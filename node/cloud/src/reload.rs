@@ -46,7 +46,7 @@ impl Reloader {
     }
 
     pub(crate) fn apply(&self, wanted: &Configuration) -> Result<(), String> {
-        let admin = Rules::load(wanted)?;
+        let admin = Rules::load(wanted).map_err(|error| error.to_string())?;
         let level = level(wanted).map_err(|error| error.to_string())?;
         let mut links_closed = 0;
         if !self.started_with.mesh.dev {

@@ -163,7 +163,8 @@ impl Guests {
             properties: <_>::default(),
         };
         let admission = self.access().admit_in(&terms.context, attempt, Some(&connect)).await;
-        let (decided, mut login) = admission.map(|it| (it.principal, it.login)).unwrap_or_default();
+        let (decided, mut login) =
+            admission.map(|admitted| (admitted.principal, admitted.login)).unwrap_or_default();
         let decided = decided.or(subject.clone().map(Ok));
         let name = match decided {
             Some(decided) => decided?,

@@ -123,3 +123,34 @@ fn a_stolen_node_grants_nothing_and_one_command_revokes_it() {
     head.ctl(["revoke-node", "stolen", "--undo"]);
     linked(&[&head, &stolen]);
 }
+
+#[test]
+fn security_additions_at_two_issuers_remove_none_of_each_other() {
+    let site = Site::new();
+    let mut one = member(&site, "one", "one,two", &[]);
+    let mut two = member(&site, "two", "one,two", &[&one]);
+    linked(&[&one, &two]);
+    let add = |node: &Node, topic: &str| {
+        node.send(
+            "POST",
+            "/api/v1/acl/all",
+            &json!([{"permission": "deny", "action": "all", "topic": topic}]),
+        )
+    };
+    until("both have caught up", || [&one, &two].iter().all(|node| add(node, "first") == 200));
+    std::thread::scope(|threads| {
+        for node in [&one, &two] {
+            threads.spawn(move || {
+                (0..3).for_each(|no| assert_eq!(add(node, &format!("{}/{no}", node.name)), 200))
+            });
+        }
+    });
+    for node in [&one, &two] {
+        assert_eq!(node.list("acl")[0]["rules"].as_array().unwrap().len(), 7);
+    }
+    one.kill();
+    assert_eq!(add(&two, "unknown to one"), 200);
+    two.kill();
+    one.start();
+    assert_eq!(add(&one, "late"), 409);
+}

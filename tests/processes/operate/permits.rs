@@ -118,6 +118,24 @@ fn a_rule_that_changes_under_traffic_loses_no_output_at_a_unit() {
     }
 }
 
+#[test]
+fn a_job_that_ends_at_a_unit_raises_its_event() {
+    let site = Site::new();
+    let desk = secured_desk(&site);
+    let unit = started(&desk, unit_at(&site, &desk, "honest", MUNICH));
+    let (mut office, mut car) = (user("office"), user("7"));
+    office.connect(desk.mqtt);
+    office.subscribe("$aws/events/jobExecution/#", AtLeastOnce);
+    car.connect(unit.mqtt);
+    car.subscribe("$aws/things/7/jobs/notify-next", AtLeastOnce);
+    desk.ctl(["jobs", "add", "wipers", "--things", "7", "--document", "{}"]);
+    assert!(car.next().text().contains("wipers"));
+    car.publish("$aws/things/7/jobs/wipers/update", r#"{"status": "SUCCEEDED"}"#, AtLeastOnce);
+    car.settle();
+    assert_eq!(office.next().topic, "$aws/events/jobExecution/wipers/succeeded");
+    assert_eq!(desk.metric(VIOLATIONS, "message"), 0);
+}
+
 /// The check's share of the instructions that a regional node spends on a unit's messages.
 #[test]
 #[ignore = "a benchmark: make bench-permits"]

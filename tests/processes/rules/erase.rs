@@ -110,6 +110,10 @@ fn security_a_vehicle_goes_by_its_name_and_its_backlog_stays_out() {
     report("car-8", "car-8");
 
     let erase = |name| site.verge_cloud(["erase", "--lake", "lake", "--name", name]);
+    assert!(
+        crate::programs::refusal_of(&mut erase("car-8"), 2)
+            .contains("\"car-7\" has used this name")
+    );
     let said = output_of(&mut erase("car-7"));
     assert!(said.contains("2 rows without a username") && !said.contains("are gone"), "{said}");
     assert_eq!(counts(), [Some(2), Some(3)]);

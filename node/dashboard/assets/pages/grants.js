@@ -13,7 +13,8 @@ import { code, notice } from '../ui/widgets.js';
 
 /** @type {Grant} */
 const FIRST_GRANT = { role: 'rsu', region: '', area: null, hosts: [], publish: [] };
-const PUBLISH_HINT = 'Topic filters, one a line. For a unit, they add to what its clients may.';
+const PUBLISH_HINT =
+  'Topic filters, one a line. For a unit, they add to what its clients may; if those may publish everything, they are its limit.';
 
 /**
  * @param {() => unknown} after Called after a change.

@@ -15,7 +15,7 @@ use verge_config::security::AdminRole;
 use verge_model::Role;
 use verge_runtime::files::Secret;
 
-use super::guard::ANONYMOUS;
+use super::guard::{ANONYMOUS, GuardError};
 use crate::access::users_file::read_users_of;
 
 /// The file in the data directory with the key that a node makes for itself.
@@ -24,7 +24,7 @@ pub const AUTOMATIC_KEY_FILE: &str = "admin.secret";
 /// The name of that key.
 const AUTOMATIC_KEY: &str = "local";
 
-const SECRET_BYTES_MIN: usize = 16;
+pub(super) const SECRET_BYTES_MIN: usize = 16;
 
 /// Who may call, under one configuration.
 #[derive(Clone)]
@@ -61,26 +61,30 @@ impl Credentials {
 
     /// Reads the secrets and passwords in place of these, and writes nothing. A key that cannot be read is withdrawn,
     /// and so are the operators of a file that is gone. The error is that of the first such file.
-    pub(super) fn read(&mut self, config: &Config) -> Result<(), String> {
+    pub(super) fn read(&mut self, config: &Config) -> Result<(), GuardError> {
         let (access, mut outcome) = (&config.admin.access, Ok(()));
         self.keys.clear();
         for (index, key) in access.api_keys.iter().enumerate() {
             let place = format!("admin.api_keys[{index}]");
             let secret =
                 Secret::load(&place, key.secret_file.as_deref(), key.secret_env.as_deref());
-            outcome = outcome.and(secret.and_then(|secret| {
+            outcome = outcome.and(secret.map_err(GuardError::File).and_then(|secret| {
                 self.add_key(&key.name, key.role, secret.as_ref())
-                    .ok_or(format!("{place}: the secret has under {SECRET_BYTES_MIN} bytes"))
+                    .ok_or(GuardError::ShortSecret(place))
             }));
         }
         self.operators.take_if(|_| !access.users_file.as_deref().is_some_and(Path::exists));
         if let Some(path) = &access.users_file {
-            outcome = outcome.and(read_users_of("admin.users_file", path).map(|users| {
-                let roles =
-                    access.operators.iter().map(|operator| (operator.name.clone(), operator.role));
-                let passwords = Arc::new(Authn::new(users, &rand::random()));
-                self.operators = Some(Operators { passwords, roles: roles.collect() });
-            }));
+            outcome = outcome.and(
+                read_users_of("admin.users_file", path).map_err(GuardError::File).map(|users| {
+                    let roles = access
+                        .operators
+                        .iter()
+                        .map(|operator| (operator.name.clone(), operator.role));
+                    let passwords = Arc::new(Authn::new(users, &rand::random()));
+                    self.operators = Some(Operators { passwords, roles: roles.collect() });
+                }),
+            );
         }
         (self.are_configured, self.automatic) = (is_configured(access), automatic_key_file(config));
         self.read_automatic_key();

@@ -60,6 +60,22 @@ pub struct Rules {
     tls: Option<Arc<rustls::ServerConfig>>,
 }
 
+/// Why a configuration cannot guard an admin API.
+#[derive(Debug, thiserror::Error)]
+pub enum GuardError {
+    /// A secret, password file or certificate cannot be used. The text names its key and the cause.
+    #[error("{0}")]
+    File(String),
+    /// The secret of this entry is too short.
+    #[error("{0}: the secret has under {min} bytes", min = super::credentials::SECRET_BYTES_MIN)]
+    ShortSecret(String),
+    /// Other machines could call without credentials.
+    #[error(
+        "admin.listen = {0}: an API that is not on loopback needs admin.api_keys or admin.operators; admin.public_listen serves probes and metrics without them"
+    )]
+    Exposed(SocketAddr),
+}
+
 /// Who made a request.
 #[derive(Debug, Clone)]
 pub struct Caller {
@@ -106,15 +122,15 @@ impl Rules {
     ///
     /// # Errors
     /// One line that names the key, the file and the cause.
-    pub fn load(config: &Config) -> Result<Self, String> {
+    pub fn load(config: &Config) -> Result<Self, GuardError> {
         let (section, mut credentials) = (&config.admin, Credentials::none());
         credentials.read(config)?;
         if !credentials.are_required() && !is_loopback(section.listen) {
-            return Err(without_credentials(section.listen));
+            return Err(GuardError::Exposed(section.listen));
         }
         let named = section.listen_name.iter().map(|name| name.host.clone());
         let hosts = section.access.hosts.iter().cloned().chain(named).collect();
-        Ok(Self { hosts, credentials, tls: tls_config(&section.access)? })
+        Ok(Self { hosts, credentials, tls: tls_config(&section.access).map_err(GuardError::File)? })
     }
 
     /// Whether `Host` is an address, or a name that no stranger's DNS server controls.
@@ -155,12 +171,12 @@ impl Guard {
     ///
     /// # Errors
     /// A file cannot be used. Its key is withdrawn; a certificate stays as it was.
-    pub fn reload_files(&self, config: &Config) -> Result<(), String> {
+    pub fn reload_files(&self, config: &Config) -> Result<(), GuardError> {
         let mut rules = Rules::clone(&self.rules.load());
         let credentials = rules.credentials.read(config);
         let tls = tls_config(&config.admin.access).map(|loaded| rules.tls = loaded);
         self.replace(rules);
-        credentials.and(tls)
+        credentials.and(tls.map_err(GuardError::File))
     }
 
     /// The role of the key or operator with a name, if its secret still has this stamp.
@@ -283,12 +299,6 @@ pub fn is_file(path: &str) -> bool {
     path == "/" || path.starts_with("/assets/")
 }
 
-fn without_credentials(listen: SocketAddr) -> String {
-    format!(
-        "admin.listen = {listen}: an API that is not on loopback needs admin.api_keys or admin.operators; admin.public_listen serves probes and metrics without them"
-    )
-}
-
 fn forbidden(why: &str) -> ApiError {
     ApiError::new(StatusCode::FORBIDDEN, why)
 }
@@ -360,7 +370,8 @@ mod tests {
             &["admin.listen=0.0.0.0:1", "admin.trust_loopback=true"],
         ] {
             assert!(
-                Rules::load(&config(settings)).is_err_and(|line| line.contains("admin.api_keys"))
+                Rules::load(&config(settings))
+                    .is_err_and(|error| matches!(error, GuardError::Exposed(_)))
             );
         }
     }

@@ -129,7 +129,7 @@ impl AdminServer {
     /// One line that names the key and the cause.
     pub fn secured(mut self, config: &Config) -> Result<Self, String> {
         let access = &config.admin.access;
-        self.guard.set(Rules::load(config)?);
+        self.guard.set(Rules::load(config).map_err(|error| error.to_string())?);
         if let Some(addr) = access.public_listen {
             let socket =
                 TcpListener::bind(addr).and_then(|it| it.set_nonblocking(true).map(|()| it));

@@ -162,7 +162,12 @@ impl Admission<'_> {
             .as_ref()
             .filter(|_| !is_repeated)
             .map(|it| self.host.changed_grant(&node, it));
-        let changed = changed.transpose().map_err(FleetError::from)?;
+        let mut changed = changed.transpose().map_err(FleetError::from)?;
+        if let Some(grant) = changed.as_mut().filter(|_| token.is_batch() && !token.gives_permits) {
+            // As that token has always meant. With `#` it raises the alarm of unconfirmed grants.
+            grant.publish.extend(grant.has_only_permits().then(|| "#".to_owned()));
+            grant.permits_after = None;
+        }
         let grant = self.granted(&node, changed.clone())?;
         let present = fleet.generation(&node);
         let replaces = matches!(token.scope, Scope::Replacement(_))

@@ -286,7 +286,7 @@ pub(super) async fn watch(fleet: &Fleet, host: &dyn Host) {
             for path in files {
                 watches.entry(path).or_insert_with_key(|path| FileWatch::new(path));
             }
-            if watches.values().filter(|it| it.has_changed()).count() > 0 || has_new_key {
+            if watches.values().filter(|watch| watch.has_changed()).count() > 0 || has_new_key {
                 let outcome = host.reload_certificates(section).map_err(FleetError::from);
                 fleet
                     .note(trouble, outcome.inspect(|()| tracing::info!(section, "files reloaded")));

@@ -66,8 +66,16 @@ impl TokenFile {
                 };
                 let issuer = fleet.node().clone();
                 changes.push(
-                    Invitation { hash, expires, issuer, pin: None, scope, grant: None }
-                        .change(&name),
+                    Invitation {
+                        hash,
+                        expires,
+                        issuer,
+                        pin: None,
+                        scope,
+                        grant: None,
+                        gives_permits: false,
+                    }
+                    .change(&name),
                 );
             }
         }

@@ -1,7 +1,10 @@
 //! `/api/v1/acl`: the built-in rules of clients, users, roles and everyone.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
 use serde::Serialize;
 use serde_json::{Value, json};
 use utoipa::ToSchema;
@@ -14,6 +17,10 @@ use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use crate::admin::settings::{Changed, Outcome, invalid};
 use crate::admin::{Admin, Body, Shared};
+
+/// How long a change takes to reach a linked issuer, with a margin.
+const CROSSING_TIME: Duration = Duration::from_millis(500);
+const ATTEMPTS_MAX: usize = 8;
 
 /// Orders additions, so that each is made to the result of the one before.
 static ADDING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -69,30 +76,69 @@ pub(super) async fn add(
     let (added, _turn) = (rules_in(&body)?, ADDING.lock().await);
     if admin.shared.catch_up().settings == Freshness::Behind {
         let why = "this node has not caught up with the other issuers, and could undo their changes: wait, or replace the subject's rules";
-        return Err(ApiError::new(axum::http::StatusCode::CONFLICT, why));
+        return Err(ApiError::new(StatusCode::CONFLICT, why));
     }
-    let before = admin.access.directory().acl(&subject).unwrap_or_default();
-    let before = before.as_array().map_or(&[][..], Vec::as_slice);
-    let denies =
-        |rule: &Value| data::rule(0, rule).is_ok_and(|rule| rule.permission == Permission::Deny);
-    let (first, last) = added.split_at(added.iter().take_while(|rule| denies(rule)).count());
-    let mut rules = first.to_vec();
-    rules.extend(before.iter().filter(|rule| !first.contains(rule)).cloned());
-    rules.extend(last.iter().filter(|rule| !before.contains(rule)).cloned());
-    let warning = if !before.is_empty() && last.iter().any(denies) {
-        Some(
-            "a deny rule after an allow rule comes after the subject's earlier rules, which may allow its topics: add it alone",
-        )
-    } else {
-        (!last.is_empty() && before.iter().any(denies))
-            .then_some("the subject's earlier deny rules come first, and still apply")
+    let stored = || {
+        admin
+            .access
+            .directory()
+            .acl(&subject)
+            .and_then(|rules| rules.as_array().cloned())
+            .unwrap_or_default()
     };
+    let warning = warning_of_adding(&admin, added, &stored());
+    let has_other_issuers = admin.fleet().is_ok_and(|fleet| fleet.issuers().len() > 1);
+    // A subject's rules are one setting, so another issuer's addition of the same moment replaces this one.
+    for _ in 0..ATTEMPTS_MAX {
+        let outcome = store(&admin, &subject, &joined(added, &stored()), warning).await?;
+        if has_other_issuers {
+            tokio::time::sleep(CROSSING_TIME).await;
+        }
+        if !has_other_issuers || added.iter().all(|rule| stored().contains(rule)) {
+            return Ok(outcome);
+        }
+    }
+    Err(ApiError::new(
+        StatusCode::CONFLICT,
+        "another issuer keeps changing this subject's rules: try again",
+    ))
+}
+
+fn denies(rule: &Value) -> bool {
+    data::rule(0, rule).is_ok_and(|rule| rule.permission == Permission::Deny)
+}
+
+/// The leading deny rules, and the others.
+fn split(added: &[Value]) -> (&[Value], &[Value]) {
+    added.split_at(added.iter().take_while(|rule| denies(rule)).count())
+}
+
+fn joined(added: &[Value], before: &[Value]) -> Vec<Value> {
+    let (first, last) = split(added);
+    let kept = before.iter().filter(|rule| !first.contains(rule));
+    first
+        .iter()
+        .chain(kept)
+        .chain(last.iter().filter(|rule| !before.contains(rule)))
+        .cloned()
+        .collect()
+}
+
+fn warning_of_adding(admin: &Admin, added: &[Value], before: &[Value]) -> Option<&'static str> {
+    let (_, last) = split(added);
     let reads = |rule: &Value| {
         data::rule(0, rule).is_ok_and(|rule| rule.subscribe && rule.permission == Permission::Allow)
     };
-    let may_regroup = admin.shared.grants.enforces_leases() && added.iter().any(reads);
-    let regroups = "confined units refuse a client that may read the topics of others, which this rule can bring about: `auth test` tells";
-    store(&admin, &subject, &rules, warning.or(may_regroup.then_some(regroups))).await
+    if !before.is_empty() && last.iter().any(denies) {
+        Some(
+            "a deny rule after an allow rule comes after the subject's earlier rules, which may allow its topics: add it alone",
+        )
+    } else if !last.is_empty() && before.iter().any(denies) {
+        Some("the subject's earlier deny rules come first, and still apply")
+    } else {
+        (admin.shared.grants.enforces_leases() && added.iter().any(reads))
+            .then_some("confined units refuse a client that may read the topics of other clients: check with `verge ctl auth test`")
+    }
 }
 
 fn rules_in(body: &Value) -> Result<&[Value], ApiError> {

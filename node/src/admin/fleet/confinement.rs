@@ -84,8 +84,8 @@ pub(super) async fn set_confinement(
     if terms.is_enforced && !before.is_enforced && !force {
         let nodes = admin.fleet_nodes().await?.into_iter();
         let mut alarms = nodes.filter_map(|it| it.status).flat_map(|it| it.alarms);
-        if let Some(alarm) =
-            alarms.find(|it| it.alarm == "grant" && !it.message.starts_with(UNCONFIRMED_GRANTS))
+        if let Some(alarm) = alarms
+            .find(|alarm| alarm.alarm == "grant" && !alarm.message.starts_with(UNCONFIRMED_GRANTS))
         {
             return Err(conflict(format!(
                 "clients may lose messages while the alarm grant is raised: {}; force overrides this",

@@ -112,7 +112,7 @@ pub(in crate::admin) async fn clients(
     let own = async |page: PageQuery| {
         let (views, total) = admin.some_clients(Query::ClientsOf(filter, page.end())).await?;
         let client = |view: ClientView| Client {
-            position: view.position.map(|it| it.degrees().into()),
+            position: view.position.map(|position| position.degrees().into()),
             node: admin.node.node_id.clone(),
             connection: view.into(),
         };

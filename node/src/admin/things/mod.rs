@@ -118,7 +118,7 @@ impl Admin {
         if overview.is_complete {
             return own(overview).await;
         }
-        let is_peer = request.extensions().get::<Caller>().is_some_and(|it| it.is_peer);
+        let is_peer = request.extensions().get::<Caller>().is_some_and(|caller| caller.is_peer);
         match overview.replicas.first().filter(|_| !is_peer).and_then(|it| self.member_name(*it)) {
             Some(replica) => self.forward(&replica, request).await,
             None => Err(ApiError::new(

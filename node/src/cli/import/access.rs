@@ -99,7 +99,7 @@ pub(super) fn auth(listeners: &mut [Listener]) -> Table {
     let proofs: Vec<Proof> = listeners.iter().map(proof).collect();
     // Without a chain, a certificate would name its client.
     let is_simple = proofs.windows(2).all(|pair| pair[0] == pair[1])
-        && listeners.iter().all(|it| it.require_certificate.is_none())
+        && listeners.iter().all(|listener| listener.require_certificate.is_none())
         // An ACL file sees unverified names only on a listener that trusts them.
         && !(proofs.first() == Some(&Proof::Nothing) && listeners.iter().any(|listener| listener.security.acl_file.is_some()));
     if is_simple {

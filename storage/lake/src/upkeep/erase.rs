@@ -100,6 +100,12 @@ pub enum EraseError {
         listed(.0)
     )]
     OnlyClientId(BTreeSet<String>),
+    /// Erasing those rows would take another client's along, and leaving them the vehicle's own.
+    #[error(
+        "{} has used this name as its ClientId, so rows of rules without a username may be either's: --mentions erases them all, and every other row that names it",
+        listed(.0)
+    )]
+    SharedClientId(BTreeSet<String>),
     /// A short name could be any value.
     #[error(
         "{0} rows have the name as a value, but it is too short to tell whose they are: name the column with --column"
@@ -145,6 +151,14 @@ pub async fn erase(
         && subject.shared_login.is_none()
     {
         return Err(EraseError::OnlyClientId(survey.namesakes));
+    }
+    let has_unnamed_rows = opened
+        .values()
+        .flatten()
+        .flatten()
+        .any(|erasure| erasure.total(|found| found.own_unnamed) > 0);
+    if has_unnamed_rows && !survey.namesakes.is_empty() && !subject.with_mentions {
+        return Err(EraseError::SharedClientId(survey.namesakes));
     }
     let in_realm = Subject {
         realm: subject.realm.clone().or(survey.realms.first().cloned()),
@@ -300,6 +314,8 @@ struct Erasure<'a> {
 struct Found {
     own: u64,
     mentions: u64,
+    /// Rows of rules without a user name: its own, and the others.
+    own_unnamed: u64,
     unnamed: u64,
     shared: u64,
     unsure: u64,
@@ -348,9 +364,10 @@ impl<'a> Erasure<'a> {
                 for batch in read::batches(path, content)? {
                     self.layout.map(&batch?, |_, fields| {
                         let verdict = judge.verdict(fields, self.layout);
-                        let stays = self.layout != Layout::Messages
-                            && !matches!(verdict, Verdict::Own { .. });
-                        found.unnamed += u64::from(stays && Publisher::of(fields).name.is_none());
+                        if self.layout != Layout::Messages && Publisher::of(fields).name.is_none() {
+                            let is_own = matches!(verdict, Verdict::Own { .. });
+                            *if is_own { &mut found.own_unnamed } else { &mut found.unnamed } += 1;
+                        }
                         match verdict {
                             Verdict::Own { .. } => found.own += 1,
                             Verdict::Mention | Verdict::Namesake(_) => found.mentions += 1,

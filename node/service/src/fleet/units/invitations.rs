@@ -70,6 +70,7 @@ impl Invite {
             issuer: issuer.clone(),
             pin: Some(pin),
             grant: (scope != Scope::First).then(|| self.grant.clone()),
+            gives_permits: true,
             scope,
         };
         (token, invitation)

@@ -226,6 +226,7 @@ mod tests {
     #[test]
     fn a_unit_goes_from_invited_to_retired() {
         let token = Invitation {
+            gives_permits: true,
             hash: String::new(),
             expires: wall(),
             issuer: "desk".parse().unwrap(),

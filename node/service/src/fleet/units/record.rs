@@ -66,6 +66,9 @@ pub(in crate::fleet) struct Invitation {
     pub(in crate::fleet) scope: Scope,
     /// The changes of the grant, as the API takes them, which apply when it is redeemed.
     pub(in crate::fleet) grant: Option<serde_json::Value>,
+    /// False for a token of `742e8a18`, whose units may run that release and would not know what permits refuse.
+    #[serde(default)]
+    pub(in crate::fleet) gives_permits: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -76,6 +76,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let open = || SpentTokens::open(Dir::of(folder.path())).unwrap();
         let token = |hash: &str, expires| Invitation {
+            gives_permits: true,
             hash: hash.into(),
             expires,
             issuer: "desk".parse().unwrap(),

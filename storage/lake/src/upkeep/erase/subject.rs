@@ -238,7 +238,7 @@ impl Subject {
     /// The longest part of the name that no JSON writer escapes.
     fn plain_part(&self) -> &[u8] {
         let is_escaped = |byte: &u8| !(b' '..=b'~').contains(byte) || b"\"\\/<>&'".contains(byte);
-        self.name.as_bytes().split(is_escaped).max_by_key(|it| it.len()).unwrap_or_default()
+        self.name.as_bytes().split(is_escaped).max_by_key(|part| part.len()).unwrap_or_default()
     }
 
     /// False only if the text cannot have the name, however it is escaped.
