@@ -173,6 +173,8 @@ impl Destination {
     pub const WEBHOOK: &str = "webhook";
     /// The kind of other brokers.
     pub const BRIDGE: &str = "bridge";
+    /// The kind of a rule, whose dead letters are the inputs for which it has failed. It has no stream.
+    pub const RULE: &str = "rule";
 
     /// The destination of a kind and a name.
     ///
@@ -188,7 +190,7 @@ impl Destination {
         let (kind, name) = text.split_once(':')?;
         Self::new(kind, name)
             .ok()
-            .filter(|_| [Self::SINK, Self::WEBHOOK, Self::BRIDGE].contains(&kind))
+            .filter(|_| [Self::SINK, Self::WEBHOOK, Self::BRIDGE, Self::RULE].contains(&kind))
     }
 
     /// `KIND:NAME`
@@ -201,6 +203,12 @@ impl Destination {
     #[must_use]
     pub fn is_sink(&self) -> bool {
         self.0.starts_with(Self::SINK)
+    }
+
+    /// The rule's id, if it is of that kind.
+    #[must_use]
+    pub fn rule(&self) -> Option<&str> {
+        self.0.strip_prefix(Self::RULE)?.strip_prefix(':')
     }
 
     /// Its stream of the outbox, which is stored and must never change: FNV-1a of its text, folded

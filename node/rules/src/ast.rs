@@ -17,6 +17,8 @@ pub(crate) struct Statement {
     pub(crate) filters: Vec<String>,
     pub(crate) condition: Option<Expr>,
     pub(crate) window: Option<Window>,
+    /// Constants that probably do not mean what their writer wants.
+    pub(crate) doubts: Vec<String>,
     /// The top-level fields of a JSON payload that paths read; `None` if they read all of it.
     pub(crate) payload_keys: Option<Vec<Bytes>>,
 }

@@ -13,6 +13,9 @@ use crate::{Result, codec, operators};
 /// The work that one rule may do for one input: about the bytes that it reads and makes.
 pub(crate) const WORK_MAX: usize = 16 << 20;
 
+/// An element of `FOREACH` adds so many times its own weight to that, so the work grows only with the input.
+const WORK_PER_ELEMENT: usize = 8;
+
 /// Bytes of a decoded document in memory that count as one of work.
 pub(crate) const HELD_PER_WORK: usize = 8;
 
@@ -101,6 +104,13 @@ impl<'a> Evaluation<'a> {
             aggregates: Vec::new(),
             partial: &[],
         }
+    }
+
+    pub(crate) fn allow_for(&mut self, element: &Value) -> Result<()> {
+        let mut left = WORK_MAX;
+        element.weigh(&mut left)?;
+        self.budget += WORK_PER_ELEMENT * (WORK_MAX - left);
+        Ok(())
     }
 
     /// Adds `fields` to `row`, from left to right.

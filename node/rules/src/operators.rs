@@ -1,4 +1,4 @@
-//! Arithmetic and comparisons, with EMQX's conversions.
+//! Arithmetic and comparisons, with EMQX's conversions. Unlike there, values of different types have no order.
 
 use std::cmp::Ordering;
 
@@ -12,6 +12,7 @@ pub(crate) fn apply(
     right: &Value,
     budget: &mut usize,
 ) -> Result<Value> {
+    let equated = |holds: fn(Ordering) -> bool| Ok(equate(left, right)?.is_some_and(holds).into());
     let compared =
         |holds: fn(Ordering) -> bool| Ok(compare(left, right)?.is_some_and(holds).into());
     let is_text = |value: &Value| matches!(value, Value::Str(_));
@@ -25,8 +26,8 @@ pub(crate) fn apply(
         Operator::Divide => Value::finite(left.float()? / right.float()?),
         Operator::Div => checked(left.int()?.checked_div(right.int()?)),
         Operator::Mod => checked(left.int()?.checked_rem(right.int()?)),
-        Operator::Equal => compared(Ordering::is_eq),
-        Operator::NotEqual => compared(Ordering::is_ne),
+        Operator::Equal => equated(Ordering::is_eq),
+        Operator::NotEqual => equated(Ordering::is_ne),
         Operator::Less => compared(Ordering::is_lt),
         Operator::LessOrEqual => compared(Ordering::is_le),
         Operator::Greater => compared(Ordering::is_gt),
@@ -35,7 +36,9 @@ pub(crate) fn apply(
             Ok(false.into())
         }
         Operator::MatchesFilter => {
-            Ok(verge_mqtt_proto::topic::matching::matches(right.str()?, left.str()?).into())
+            let (topic, filter) = (left.str()?, right.str()?);
+            let is_filter = filter.find('#').is_none_or(|at| at + 1 == filter.len());
+            Ok((is_filter && verge_mqtt_proto::topic::matching::matches(filter, topic)).into())
         }
         Operator::Like => {
             spend(budget, left.bytes()?.len().saturating_mul(right.bytes()?.len()) / 8)?;
@@ -60,8 +63,20 @@ fn arithmetic(
     }
 }
 
-/// `None` if just one side is undefined, which makes every comparison false.
+/// For `<` and its like: `None`, which makes them false, unless both have one type or are text and a number.
 pub(crate) fn compare(left: &Value, right: &Value) -> Result<Option<Ordering>> {
+    use Value::{Array, Bool, Float, Int, Map, Str};
+    match (left, right) {
+        (Int(_) | Float(_) | Str(_), Int(_) | Float(_) | Str(_))
+        | (Bool(_), Bool(_))
+        | (Array(_), Array(_))
+        | (Map(_), Map(_)) => equate(left, right),
+        _ => Ok(None),
+    }
+}
+
+/// For `=` and `<>`: `None`, which makes both false, if just one side is undefined.
+fn equate(left: &Value, right: &Value) -> Result<Option<Ordering>> {
     use Value::{Bool, Float, Int, Null, Str, Undefined};
     Ok(match (left, right) {
         (Undefined, Undefined) => Some(Ordering::Equal),

@@ -9,20 +9,20 @@ use crate::event::AnyEvent;
 use crate::event::Event;
 use crate::schema::Schemas;
 use crate::value::{Map, Value};
-use crate::window::Groups;
+use crate::window::journal::{self, Entry, Replay, Windows};
 use crate::{Result, parse};
 
 /// What begins the name of a bridge in FROM.
 pub(crate) const BRIDGES: &str = "$bridges/mqtt:";
 
 /// Most rows that `FOREACH` makes of one input.
-pub const ROWS_MAX: usize = 1_000;
+pub const ROWS_MAX: usize = 50_000;
 
 /// A statement, with its open windows if it has `GROUP BY`.
 #[derive(Debug)]
 pub struct Query {
     statement: Statement,
-    groups: Mutex<Groups>,
+    windows: Mutex<Windows>,
 }
 
 impl Query {
@@ -31,7 +31,10 @@ impl Query {
     /// # Errors
     /// The position of the first mistake, and what was expected there.
     pub fn compile(sql: &str, schemas: &Schemas) -> Result<Self> {
-        Ok(Self { statement: parse::statement(sql, schemas)?, groups: Mutex::default() })
+        Ok(Self {
+            statement: parse::statement(sql, schemas)?,
+            windows: Mutex::new(Windows::new(sql)),
+        })
     }
 
     /// The fields that SELECT or DO fill with a client's name as it is.
@@ -81,6 +84,16 @@ impl Query {
     /// # Errors
     /// An expression fails, or a limit is reached.
     pub fn run(&self, input: &dyn Input, now: u64) -> Result<Option<Vec<Map>>> {
+        self.run_recording(input, now, &mut Vec::new())
+    }
+
+    /// The same, and adds to `entries` what must be stored of its windows.
+    pub(crate) fn run_recording(
+        &self,
+        input: &dyn Input,
+        now: u64,
+        entries: &mut Vec<Entry>,
+    ) -> Result<Option<Vec<Map>>> {
         let Statement { fields, partial, each, condition, window, payload_keys, .. } =
             &self.statement;
         let (mut run, mut row) = (Evaluation::new(now, payload_keys.as_deref()), Map::new());
@@ -95,7 +108,13 @@ impl Query {
         }
         let Some(window) = window else { return Ok(Some(vec![row])) };
         let sample = window.sample(&mut run, &row, input)?;
-        self.groups.lock().add(window, sample, row, now).map(|()| Some(Vec::new()))
+        let is_acknowledged = matches!(input.get(b"qos"), Value::Int(1..));
+        self.windows.lock().add(
+            window,
+            journal::Input { sample, row, now, is_acknowledged },
+            entries,
+        )?;
+        Ok(Some(Vec::new()))
     }
 
     /// The time from one window's end to the next, in milliseconds.
@@ -114,25 +133,51 @@ impl Query {
     /// Closes the windows that have ended at `now`. Returns a row, or its error, for each key.
     #[must_use]
     pub fn close(&self, now: u64) -> Vec<Result<Map>> {
+        self.close_recording(now, &mut Vec::new())
+    }
+
+    pub(crate) fn close_recording(&self, now: u64, entries: &mut Vec<Entry>) -> Vec<Result<Map>> {
         let Some(window) = &self.statement.window else { return Vec::new() };
-        let closed = self.groups.lock().close(window, now);
+        let closed = self.windows.lock().close(window, now, entries);
         closed.into_iter().filter_map(|closed| window.row(closed, now).transpose()).collect()
     }
 
-    /// The open windows, for [`Self::restore_windows`] of the same statement; `None` without `GROUP BY`.
+    /// The entries that store all open windows, in place of those so far; none without `GROUP BY`.
     #[must_use]
-    pub fn save_windows(&self) -> Option<Vec<u8>> {
-        self.statement.window.as_ref().map(|_| self.groups.lock().save())
+    pub fn snapshot(&self) -> Vec<Entry> {
+        let mut entries = Vec::new();
+        if self.statement.window.is_some() {
+            self.windows.lock().snapshot(&mut entries);
+        }
+        entries
     }
 
-    /// Replaces the open windows.
+    /// Takes the value of a stored [`Entry`] into the windows. They must come in the order of their keys.
     ///
     /// # Errors
-    /// The bytes are not from [`Self::save_windows`].
-    pub fn restore_windows(&self, saved: &[u8]) -> Result<()> {
-        let window = self.statement.window.as_ref().ok_or("the statement has no window")?;
-        *self.groups.lock() = Groups::restore(window, saved)?;
-        Ok(())
+    /// It is damaged.
+    pub fn replay(&self, row: &[u8], replay: &mut Replay) -> Result<()> {
+        self.statement
+            .window
+            .iter()
+            .try_for_each(|window| self.windows.lock().replay(window, row, replay))
+    }
+
+    /// The same for the one row that `742e8a18` has stored for a rule.
+    ///
+    /// # Errors
+    /// It is damaged.
+    pub fn restore_saved(&self, row: &[u8]) -> Result<()> {
+        self.statement
+            .window
+            .iter()
+            .try_for_each(|window| self.windows.lock().restore_saved(window, row))
+    }
+
+    /// Constants that probably do not mean what their writer wants.
+    #[must_use]
+    pub fn doubts(&self) -> &[String] {
+        &self.statement.doubts
     }
 }
 
@@ -145,7 +190,8 @@ fn for_each<'a>(
     let parsed = array.as_json();
     let (mut rows, mut item) = (Vec::new(), Map::from([(each.item.clone(), Value::Undefined)]));
     run.partial = &each.partial;
-    for element in parsed.as_ref().unwrap_or(array).array().unwrap_or_default() {
+    for element in parsed.as_ref().unwrap_or(array).array().unwrap_or_default().iter() {
+        run.allow_for(element)?;
         item.values_mut().for_each(|it| it.clone_from(element));
         let (input, mut row) = (Over(&item, input, &[]), Map::new());
         if run.holds(each.condition.as_ref(), &input)? {

@@ -13,6 +13,7 @@ use crate::eval::Input;
 use crate::query::Query;
 use crate::schema::Schemas;
 use crate::value::{Map, Value};
+use crate::window::journal::Entry;
 
 /// Most rules of a node.
 pub const RULES_MAX: usize = 1_000;
@@ -24,6 +25,9 @@ pub const DESTINATIONS_MAX: usize = 64;
 const ERROR_CHARS_MAX: usize = 256;
 /// Most bytes that the actions of a rule make for one input.
 const EFFECT_BYTES_MAX: usize = 32 << 20;
+
+/// Most failed inputs of a rule that become dead letters in a minute.
+pub const LETTERS_PER_MINUTE_MAX: u64 = 60;
 
 /// A rule as it is configured.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -103,6 +107,17 @@ impl Count {
     ];
 }
 
+/// What the broker must do for one input, or for the windows that close.
+#[derive(Debug, Default)]
+pub struct Work {
+    /// The effects of its rows.
+    pub effects: Vec<Planned>,
+    /// What must be stored of its windows, in the same commit.
+    pub entries: Vec<Entry>,
+    /// The first cause for which it has made fewer effects than it should.
+    pub failure: Option<String>,
+}
+
 /// A compiled rule.
 #[derive(Debug)]
 pub struct Rule {
@@ -112,6 +127,8 @@ pub struct Rule {
     counts: [AtomicU64; Count::ALL.len()],
     /// Its time in milliseconds since 1970, and its text.
     last_error: Mutex<Option<(u64, String)>>,
+    /// The minute of its last dead letter, and how many that has had.
+    letters: Mutex<(u64, u64)>,
 }
 
 impl Rule {
@@ -133,7 +150,14 @@ impl Rule {
             Action::compile(action, &query).map_err(|cause| format!("actions[{index}].{cause}"))
         });
         let actions = actions.collect::<Result<_>>()?;
-        Ok(Self { spec, query, actions, counts: <_>::default(), last_error: Mutex::default() })
+        Ok(Self {
+            spec,
+            query,
+            actions,
+            counts: <_>::default(),
+            last_error: Mutex::default(),
+            letters: Mutex::default(),
+        })
     }
 
     /// What it was compiled from.
@@ -157,31 +181,46 @@ impl Rule {
     /// [`Self::note_action`].
     #[must_use]
     pub fn run(&self, input: &dyn Input, now: u64) -> Vec<Effect> {
-        self.plan(input, now).into_iter().map(|it| it.effect).collect()
+        self.plan(input, now).effects.into_iter().map(|planned| planned.effect).collect()
     }
 
-    /// The same, with what the rows lose in MessagePack.
-    #[doc(hidden)]
+    /// The same, with all else that the broker needs.
     #[must_use]
-    pub fn plan(&self, input: &dyn Input, now: u64) -> Vec<Planned> {
+    pub fn plan(&self, input: &dyn Input, now: u64) -> Work {
         self.add(Count::Matched);
-        match self.query.run(&WithMetadata(&self.spec.id, input), now) {
+        let mut work = Work::default();
+        match self.query.run_recording(&WithMetadata(&self.spec.id, input), now, &mut work.entries)
+        {
             Ok(Some(rows)) => {
                 self.add(Count::Passed);
-                return self.effects(rows, now);
+                self.add_effects(rows, now, &mut work);
             }
             Ok(None) => self.add(Count::NoResult),
-            Err(error) => self.fail(Count::Failed, &error, now),
+            Err(error) => {
+                self.fail(Count::Failed, &error, now);
+                work.failure = Some(error);
+            }
         }
-        Vec::new()
+        work
     }
 
-    /// The effects of the windows that have ended at `now`.
+    /// The work for the windows that have ended at `now`.
     #[must_use]
-    pub fn close_windows(&self, now: u64) -> Vec<Effect> {
-        let rows = self.query.close(now).into_iter();
-        let rows = rows.filter_map(|row| row.map_err(|it| self.fail(Count::Failed, &it, now)).ok());
-        self.effects(rows, now).into_iter().map(|it| it.effect).collect()
+    pub fn close_windows(&self, now: u64) -> Work {
+        let mut work = Work::default();
+        let rows = self.query.close_recording(now, &mut work.entries).into_iter();
+        let rows =
+            rows.filter_map(|row| row.map_err(|error| self.fail(Count::Failed, &error, now)).ok());
+        self.add_effects(rows, now, &mut work);
+        work
+    }
+
+    /// Whether an input that fails now is within the rate of its dead letters.
+    pub fn takes_letter(&self, now: u64) -> bool {
+        let (minute, count) = &mut *self.letters.lock();
+        *count =
+            if std::mem::replace(minute, now / 60_000) == now / 60_000 { *count + 1 } else { 1 };
+        *count <= LETTERS_PER_MINUTE_MAX
     }
 
     /// Counts an effect that was carried out, or could not be.
@@ -204,8 +243,8 @@ impl Rule {
         self.last_error.lock().clone()
     }
 
-    fn effects(&self, rows: impl IntoIterator<Item = Map>, now: u64) -> Vec<Planned> {
-        let (mut effects, mut bytes) = (Vec::new(), 0);
+    fn add_effects(&self, rows: impl IntoIterator<Item = Map>, now: u64, work: &mut Work) {
+        let mut bytes = 0;
         for row in rows {
             let (undefined, row) = (Planned::undefined_in(&row), Value::from(row));
             for (index, action) in self.actions.iter().enumerate() {
@@ -217,13 +256,16 @@ impl Rule {
                             Effect::Append(_, row) | Effect::Call(_, row) => row.len(),
                             Effect::Log(line) => line.len(),
                         };
-                        effects.push(Planned { effect, undefined });
+                        work.effects.push(Planned { effect, undefined });
                     }
-                    Err(error) => self.note_action(Err(format!("actions[{index}]: {error}")), now),
+                    Err(error) => {
+                        let error = format!("actions[{index}]: {error}");
+                        work.failure.get_or_insert_with(|| error.clone());
+                        self.note_action(Err(error), now);
+                    }
                 }
             }
         }
-        effects
     }
 
     fn add(&self, count: Count) {

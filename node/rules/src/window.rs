@@ -5,8 +5,8 @@
 //! end by the rule's lateness.
 
 mod groups;
+pub(crate) mod journal;
 
-pub(crate) use self::groups::Groups;
 use crate::ast::{Aggregates, Expr, Field, Operator};
 use crate::eval::{Evaluation, Input, Over};
 use crate::value::{Map, Value};

@@ -22,7 +22,7 @@ use crate::rules::dead_letters::{DeadLetters, Letter};
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Filter {
-    /// Only those of `webhook:NAME` or `bridge:NAME`.
+    /// Only those of `webhook:NAME`, `bridge:NAME` or `rule:ID`.
     destination: Option<String>,
 }
 
@@ -57,7 +57,7 @@ struct DeadLettersTaken {
     count: usize,
 }
 
-/// Rows that webhooks and bridges did not take
+/// Rows that webhooks and bridges did not take, and inputs for which rules have failed
 #[utoipa::path(get, path = "/api/v1/dead-letters", tag = "rules", operation_id = "dead_letters",
     params(PageQuery, Filter),
     responses((status = OK, body = Page<DeadLetter>)))]
@@ -105,14 +105,18 @@ async fn take(
 ) -> Result<Json<DeadLettersTaken>, ApiError> {
     let outbox = Outbox { store: Arc::clone(&admin.store), writer: admin.writer.clone() };
     let ids = choice.ids.map(|ids| ids.into_iter().filter_map(|id| id.try_into().ok()).collect());
-    let taking =
-        admin.rules.take_dead_letters(&outbox, (destination(&choice.destination)?, ids, replays));
+    let to = destination(&choice.destination)?;
+    if replays && to.rule().is_some() {
+        return Err(invalid(
+            "destination: the input of a rule cannot be replayed: publish it again, and discard its letter",
+        ));
+    }
+    let taking = admin.rules.take_dead_letters(&outbox, (to, ids, replays));
     taking.await.map(|count| Json(DeadLettersTaken { count })).map_err(|cause| unavailable(&cause))
 }
 
 fn destination(text: &str) -> Result<Destination, ApiError> {
-    let expected =
-        "destination: expected webhook:NAME or bridge:NAME; ask verge-cloud for those of sinks";
+    let expected = "destination: expected webhook:NAME, bridge:NAME or rule:ID; ask verge-cloud for those of sinks";
     Destination::parse(text).filter(|to| !to.is_sink()).ok_or_else(|| invalid(expected))
 }
 

@@ -215,6 +215,7 @@ pub(super) async fn set(
     let (spec, catalog) = (RuleSpec { id, ..spec }, admin.rules.catalog());
     let rule = Rule::compile(spec.clone(), catalog.schemas()).map_err(invalid)?;
     let warning = catalog.has_destinations(&rule).err().filter(|_| admin.rules.applies(&spec));
+    let warning = warning.or(rule.query().doubts().first().cloned());
     admin.set(format!("{SETTING_PREFIX}{}", spec.id), &spec, warning.as_deref()).await
 }
 

@@ -30,7 +30,7 @@ pub enum DeadLetterChange {
 #[derive(Debug, Args)]
 #[non_exhaustive]
 pub struct Choice {
-    /// webhook:NAME or bridge:NAME; at verge-cloud, sink:NAME or source:NAME
+    /// webhook:NAME, bridge:NAME or rule:ID; at verge-cloud, sink:NAME or source:NAME
     destination: String,
     /// Their ids
     #[arg(value_name = "ID", required_unless_present = "all")]

@@ -1,4 +1,4 @@
-//! The rows that a webhook or bridge did not take, kept for the operator to replay or discard.
+//! The rows that a webhook or bridge did not take, and the inputs for which a rule has failed, kept for the operator to replay or discard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use verge_rules::Destination;
 use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
+use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::{Batch, Family, KeyRange, LogKey, Op, Store, StoreError};
 
 /// The start of the key of a row in `meta`. The destination, a slash and the row's number follow. Its value is
@@ -72,6 +73,33 @@ impl DeadLetters {
             dropped += 1;
         }
         dropped
+    }
+
+    /// Adds the failed input of a rule, whose number is its time unless that is taken.
+    pub(super) fn add_input(
+        &self,
+        to: &Destination,
+        reason: String,
+        record: &OutboxRecord,
+        batch: &mut Batch,
+    ) {
+        let letter = Letter { reason, row: record.encode() };
+        let mut all = self.0.lock();
+        let sizes = &mut all.entry(to.clone()).or_default().sizes;
+        let seq = sizes.keys().next_back().map_or(0, |last| last + 1).max(record.published_at.0);
+        // Another shard must not take the same number.
+        sizes.insert(seq, 0);
+        drop(all);
+        self.add((to, seq), &letter, batch);
+    }
+
+    /// The rules that have letters, and how many.
+    pub(super) fn of_rules(&self) -> Vec<(String, usize)> {
+        let all = self.0.lock();
+        let counts = all
+            .iter()
+            .filter_map(|(to, letters)| Some((to.rule()?.to_owned(), letters.sizes.len())));
+        counts.filter(|(_, count)| *count > 0).collect()
     }
 
     /// All letters, or those of one destination, oldest first.

@@ -8,7 +8,7 @@
 //! | `backlog`, `tally` | bounds each stream, and counts its bytes |
 //! | `reader` | reads a stream for its destination |
 //! | `dead_letters` | keeps the rows that a webhook or bridge did not take |
-//! | `windows` | keeps open windows over a restart |
+//! | `windows` | restores open windows at a start |
 //! | `order` | holds a webhook's rows for those that a client has left elsewhere |
 //! | `webhook` | sends rows to HTTP services |
 //! | `bridge_task` | exchanges messages with other brokers |
@@ -56,6 +56,9 @@ use crate::mailbox::shard::{ShardMail, ShardMailbox};
 
 /// The start of the key of a replicated rule. Its id follows.
 pub const SETTING_PREFIX: &str = "rule/";
+
+/// Windows are looked at so often however long they are, so that their journals stay short.
+const JOURNAL_LOOK: Duration = Duration::from_secs(10);
 
 /// The rules that this node knows.
 pub struct Rules {
@@ -134,6 +137,10 @@ impl Rules {
             bridges: bridges.collect::<Result<_, _>>()?,
             backlogs: backlog::Backlogs::new(config.uplink.backlog_bytes_max as u64),
         };
+        let letters = this.dead_letters().clone();
+        this.shared.sql.keep_letter.0.get_or_init(|| {
+            Box::new(move |to, reason, record, batch| letters.add_input(to, reason, record, batch))
+        });
         this.apply(stored);
         this.configure(&config.rules);
         Ok(this)
@@ -213,6 +220,18 @@ impl Rules {
     /// Those that wait for the cloud tier, by stream and destination.
     pub(crate) fn waiting_sinks(&self) -> Vec<(u16, String)> {
         self.backlogs.waiting_sinks()
+    }
+
+    /// The destinations of those whose first row has waited for long.
+    pub(crate) fn stuck_sinks(&self) -> impl Iterator<Item = String> {
+        let is_stuck = |backlog: &Backlog| {
+            self.backlogs.stall(backlog).time(instant()) >= verge_runtime::stall::STUCK_AFTER
+        };
+        let sinks = self
+            .backlogs()
+            .into_iter()
+            .filter(|backlog| backlog.destination.starts_with(SINK_PREFIX));
+        sinks.filter(is_stuck).map(|backlog| backlog.destination)
     }
 
     /// Lets webhooks ask those of other nodes.
@@ -302,8 +321,20 @@ impl Rules {
         outcome.inspect_err(|_| drop(self.dead_letters().load(&*outbox.store)))
     }
 
-    /// A line for each webhook and bridge that fails or is stuck. The cloud tier reports on sinks.
+    /// A line for each rule that has failed or cannot work as meant, and for each webhook and bridge that fails or is stuck.
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+        let failed = self.dead_letters().of_rules().into_iter().map(|(id, count)| {
+            format!("rule {id} has failed for {count} inputs: `verge ctl dead-letters` has them and the causes")
+        });
+        let doubt = |rule: &Arc<Rule>| {
+            Some(format!("rule {}: {}", rule.spec().id, rule.query().doubts().first()?))
+        };
+        let doubts = Vec::from_iter(self.running.borrow().rules().iter().filter_map(doubt));
+        failed.chain(doubts).chain(self.destination_warnings())
+    }
+
+    /// The cloud tier reports on sinks.
+    fn destination_warnings(&self) -> impl Iterator<Item = String> {
         let own = self.backlogs().into_iter().filter(|it| !it.destination.starts_with(SINK_PREFIX));
         own.filter_map(|it| {
             self.backlogs.stall(&it).warning(
@@ -361,7 +392,7 @@ async fn close_windows(mut rules: watch::Receiver<RuleSet>, shard: ShardMailbox)
         let now = wall().0;
         let end = rules.borrow_and_update().next_window_end(now);
         // One more millisecond, because the shard reads the clock by itself.
-        let left = Duration::from_millis(end.map_or(0, |end| end - now + 1));
+        let left = Duration::from_millis(end.map_or(0, |end| end - now + 1)).min(JOURNAL_LOOK);
         tokio::select! {
             () = tokio::time::sleep(left), if end.is_some() => {}
             changed = rules.changed() => if changed.is_err() { return },

@@ -1,65 +1,79 @@
-//! Keeps the open windows of rules over an orderly restart.
+//! Restores the open windows of rules at a start, and stores them whole at an orderly stop.
 
+use std::collections::BTreeMap;
+
+use verge_broker_core::rules::stored::store_windows;
+use verge_rules::Replay;
 use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, KeyRange, Op, Store, StoreError};
 
 use super::Rules;
 
-/// The start of the key of a row in `meta`. The rule's id follows. The row is the length of its statement,
-/// that statement, and its windows.
 const PREFIX: &[u8] = meta::WINDOWS.prefix;
 
 impl Rules {
-    /// Stores the open windows. No shard may run any more.
+    /// Stores the open windows, with the inputs that nobody has acknowledged. No shard may run any more.
     pub(crate) fn save_windows(&self, store: &dyn Store) {
-        let mut batch = Batch::new();
-        for rule in self.running.borrow().rules() {
-            let Some(windows) = rule.query().save_windows() else { continue };
-            let key = KeyBuf::from_slice(&[PREFIX, rule.spec().id.as_bytes()].concat());
-            let value = [head_of(&rule.spec().sql), windows].concat().into();
-            batch.push(Op::Put { family: Family::Meta, key, value });
-        }
-        if !batch.is_empty()
-            && let Err(error) = store.commit(&[batch], true)
-        {
+        if let Err(error) = self.replace_stored(store, false) {
             tracing::warn!(%error, "open windows were not stored");
         }
     }
 
     /// Gives stored windows to the rules whose statements have not changed.
     pub(crate) fn restore_windows(&self, store: &dyn Store) {
-        if let Err(error) = self.take_windows(store) {
+        if let Err(error) =
+            self.replay(store).and_then(|has_rows| self.replace_stored(store, has_rows))
+        {
             tracing::warn!(%error, "open windows were not restored");
         }
     }
 
-    fn take_windows(&self, store: &dyn Store) -> Result<(), StoreError> {
-        let (mut rows, mut range) = (Vec::new(), Some(KeyRange::prefix(PREFIX)));
+    /// Returns whether there were any rows.
+    fn replay(&self, store: &dyn Store) -> Result<bool, StoreError> {
+        let (running, mut range, mut has_rows) =
+            (self.running.borrow().clone(), Some(KeyRange::prefix(PREFIX)), false);
+        let mut rules = BTreeMap::from_iter(
+            running
+                .rules()
+                .iter()
+                .map(|rule| (rule.spec().id.as_bytes(), (rule, Replay::default()))),
+        );
         while let Some(rest) = range {
-            let page = store.scan(Family::Meta, &rest, 64)?;
-            rows.extend(page.rows);
+            let page = store.scan(Family::Meta, &rest, 1_024)?;
+            for (key, row) in &page.rows {
+                has_rows = true;
+                let mut parts = key[PREFIX.len()..].splitn(2, |byte| *byte == b'/');
+                let Some((rule, replay)) = parts.next().and_then(|id| rules.get_mut(id)) else {
+                    continue;
+                };
+                let outcome = match parts.next() {
+                    Some(_) => rule.query().replay(row, replay),
+                    None => rule.query().restore_saved(row),
+                };
+                if let Err(cause) = outcome {
+                    tracing::warn!(
+                        rule = rule.spec().id,
+                        cause,
+                        "a part of its open windows was not restored"
+                    );
+                }
+            }
             range = page.rest;
         }
-        if rows.is_empty() {
+        Ok(has_rows)
+    }
+
+    /// Replaces all rows by a snapshot of each rule.
+    fn replace_stored(&self, store: &dyn Store, has_rows: bool) -> Result<(), StoreError> {
+        let (running, mut batch) = (self.running.borrow().clone(), Batch::new());
+        if !has_rows && running.next_window_end(0).is_none() {
             return Ok(());
         }
-        // First, or a crash would let the same windows close twice.
-        let mut batch = Batch::new();
         batch.push(Op::DeletePrefix { family: Family::Meta, prefix: KeyBuf::from_slice(PREFIX) });
-        store.commit(&[batch], true)?;
-        for rule in self.running.borrow().rules() {
-            let row =
-                rows.iter().find(|(key, _)| key[PREFIX.len()..] == *rule.spec().id.as_bytes());
-            let saved = row.and_then(|(_, row)| row.strip_prefix(&head_of(&rule.spec().sql)[..]));
-            if let Some(Err(cause)) = saved.map(|saved| rule.query().restore_windows(saved)) {
-                tracing::warn!(rule = rule.spec().id, cause, "open windows were not restored");
-            }
+        for rule in running.rules() {
+            store_windows(&rule.spec().id, rule.query().snapshot(), &mut batch);
         }
-        Ok(())
+        store.commit(&[batch], true).map(drop)
     }
-}
-
-fn head_of(sql: &str) -> Vec<u8> {
-    [&(sql.len() as u64).to_be_bytes(), sql.as_bytes()].concat()
 }

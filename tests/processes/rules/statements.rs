@@ -236,3 +236,47 @@ fn a_window_survives_an_orderly_restart() {
     send(&mut reader, "t", &report);
     assert_eq!(next_row(&mut reader)["n"], 2);
 }
+
+#[test]
+fn a_window_has_every_acknowledged_input_after_a_kill() {
+    let site = Site::new();
+    let sql = "SELECT count(*) AS n, sum(payload.v) AS sum FROM 'up' GROUP BY tumbling('3s')";
+    let toml = rule("r", sql, "{ type = 'republish', topic = 'rows', payload = '', qos = 1 }");
+    let mut node = configured(&site, site.node("killed"), &toml).started();
+    let mut office = connected(&node, "office");
+    office.subscribe("rows", verge_mqtt_proto::QoS::AtLeastOnce);
+    office.disconnect();
+    for value in [2, 30] {
+        let mut car = connected(&node, "car");
+        (0..10).for_each(|_| send(&mut car, "up", &json!({ "v": value })));
+        node.kill();
+        node.start();
+    }
+    office.connect(node.mqtt);
+    let mut totals = [0, 0];
+    while totals[0] < 20 {
+        let row: serde_json::Value = serde_json::from_str(office.next().text()).unwrap();
+        totals = [totals[0] + row["n"].as_u64().unwrap(), totals[1] + row["sum"].as_u64().unwrap()];
+    }
+    assert_eq!(totals, [20, 320]);
+}
+
+#[test]
+fn a_rule_that_fails_leaves_its_input_and_an_alarm() {
+    let site = Site::new();
+    let toml = rule("r", "SELECT 1 div payload.n AS n FROM 'up'", "{ type = 'log' }");
+    let mut node = configured(&site, site.node("failing"), &toml).started();
+    send(&mut connected(&node, "car"), "up", &json!({"n": 0}));
+    node.kill();
+    node.start();
+    let [letter] = &node.list("dead-letters")[..] else { panic!("one letter") };
+    assert_eq!(
+        [&letter["destination"], &letter["rule"], &letter["row"]["payload"]],
+        ["rule:r", "r", r#"{"n":0}"#]
+    );
+    assert!(node.answer("/readyz").1.contains("rule r has failed for 1 inputs"));
+    let choice = json!({"destination": "rule:r"});
+    assert_eq!(node.send("POST", "/api/v1/dead-letters/replay", &choice), 400);
+    node.post("/api/v1/dead-letters/discard", &choice);
+    assert!(!node.answer("/readyz").1.contains("rule r"));
+}

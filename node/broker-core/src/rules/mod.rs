@@ -17,6 +17,7 @@ mod marking;
 pub(crate) mod order;
 mod row_clock;
 pub(crate) mod run;
+pub mod stored;
 
 use std::fmt;
 use std::sync::Arc;
@@ -45,6 +46,18 @@ pub struct Engine {
     /// The bits of the selected events, and [`Self::ANY`].
     bits: AtomicU32,
     pub(crate) clock: row_clock::RowClock,
+    /// Without it, the input of a rule that fails is only counted.
+    pub keep_letter: Keeper,
+}
+
+/// Where the dead letters of rules go, once the node has said so.
+#[derive(Default)]
+pub struct Keeper(pub std::sync::OnceLock<stored::KeepLetter>);
+
+impl std::fmt::Debug for Keeper {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Keeper")
+    }
 }
 
 #[derive(Debug, Clone, Default)]

@@ -10,7 +10,8 @@ use verge_model::{ClientId, Now, client_id_of};
 use verge_mqtt_proto::OwnedPublishProperties;
 use verge_mqtt_proto::message::Message;
 use verge_rules::action::{Planned, Publication};
-use verge_rules::{Destination, Effect, Rule, Value};
+use verge_rules::rule::Work;
+use verge_rules::{Destination, Effect, Entry, Input, Rule, Value, codec};
 use verge_storage::key::KeyBuf;
 use verge_storage::record::OutboxRecord;
 use verge_storage::{Batch, Family, Op, Promise};
@@ -147,7 +148,7 @@ impl<'a> Run<'a> {
             let is_selected = rule.query().takes_topic(message.topic.as_str())
                 || bridge.is_some_and(|name| rule.query().bridges().any(|it| it == name));
             if is_selected && !has_run() {
-                self.apply(rule, rule.plan(&input, self.now.wall.0));
+                self.run(rule, &input);
             }
         }
         self.trace = outer;
@@ -174,7 +175,7 @@ impl<'a> Run<'a> {
         // A client that is not admitted has no principal, whatever its ClientId holds.
         self.author = author.map_or_else(|| client_id.replace('\0', ""), |it| it.to_string());
         for rule in self.active.rules.for_any_event(event) {
-            self.apply(rule, rule.plan(&fields, now));
+            self.run(rule, &fields);
         }
         let fields = Value::from(fields);
         for function in self.active.functions.iter().filter(|it| it.event_bits() & event.bit() != 0)
@@ -247,9 +248,11 @@ impl<'a> Run<'a> {
     /// Runs the actions of the windows that have ended.
     pub(crate) fn close_windows(&mut self) {
         for rule in self.active.rules.rules() {
-            for effect in rule.close_windows(self.now.wall.0) {
+            let Work { effects, entries, .. } = rule.close_windows(self.now.wall.0);
+            self.store_windows(rule, entries);
+            for planned in effects {
                 self.chained_effects = 0;
-                self.apply(rule, vec![Planned { effect, undefined: 0 }]);
+                self.apply(rule, vec![planned]);
             }
         }
     }
@@ -313,8 +316,47 @@ impl<'a> Run<'a> {
         self.verified.as_ref().filter(|(input, _)| input == payload).map(|(_, verdict)| *verdict)
     }
 
-    fn apply(&mut self, rule: &'a Rule, effects: Vec<Planned>) {
-        let is_chained = !self.chain.is_empty();
+    fn run(&mut self, rule: &'a Rule, input: &dyn Input) {
+        let Work { effects, entries, failure } = rule.plan(input, self.now.wall.0);
+        self.store_windows(rule, entries);
+        if let Some(reason) = failure.or(self.apply(rule, effects)) {
+            self.keep_letter(rule, reason, input);
+        }
+    }
+
+    fn store_windows(&mut self, rule: &Rule, entries: Vec<Entry>) {
+        if !entries.is_empty() && !self.is_disk_full {
+            super::stored::store_windows(&rule.spec().id, entries, self.batch);
+            self.outcome.stored = true;
+        }
+    }
+
+    #[cold]
+    fn keep_letter(&mut self, rule: &Rule, reason: String, input: &dyn Input) {
+        let (id, published_at) = (&rule.spec().id, self.now.wall);
+        if let Some(keep) = self.shared.sql.keep_letter.0.get()
+            && let Ok(to) = Destination::new(Destination::RULE, id)
+            && !self.is_disk_full
+            && rule.takes_letter(published_at.0)
+        {
+            let (topic, payload) =
+                (Arc::clone(to.text()), codec::to_msgpack(&input.all().into()).into());
+            let record = OutboxRecord {
+                id: self.shared.next_message_id(),
+                published_at,
+                client_id: id.as_str().into(),
+                topic,
+                qos: 0,
+                payload,
+            };
+            keep(&to, reason, &record, self.batch);
+            self.outcome.stored = true;
+        }
+    }
+
+    /// Returns why the first effect failed, if one did.
+    fn apply(&mut self, rule: &'a Rule, effects: Vec<Planned>) -> Option<String> {
+        let (is_chained, mut failure) = (!self.chain.is_empty(), None);
         self.chain.push(rule);
         for Planned { effect, undefined } in effects {
             self.chained_effects += usize::from(is_chained);
@@ -327,9 +369,11 @@ impl<'a> Run<'a> {
                 self.carry_out(Origin::Rule, &rule.spec().id, effect, undefined)
             };
             self.outcome.actions += u64::from(outcome.is_ok());
+            failure = failure.or_else(|| outcome.clone().err());
             rule.note_action(outcome, self.now.wall.0);
         }
         self.chain.pop();
+        failure
     }
 
     fn carry_out(

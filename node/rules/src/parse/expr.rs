@@ -118,6 +118,23 @@ impl Parser<'_> {
                 _ => None,
             };
             let is_name = !["(", ".", "["].iter().any(|next| self.tokens.is_nth(1, next));
+            match self.tokens.peek().clone() {
+                Lexeme::Name(name) if is_name => self.quoted.push(name),
+                Lexeme::Text(filter)
+                    if operator == Operator::MatchesFilter && !self.tokens.is_nth(1, "+") =>
+                {
+                    let fault = verge_mqtt_proto::TopicFilter::parse(&filter).err();
+                    self.doubts.extend(
+                        fault.map(|cause| format!("sql: '{filter}' is no topic filter: {cause}")),
+                    );
+                }
+                Lexeme::Name(_)
+                | Lexeme::Text(_)
+                | Lexeme::Word(_)
+                | Lexeme::Number(_)
+                | Lexeme::Symbol(_)
+                | Lexeme::End => {}
+            }
             return match test.filter(|_| is_name && self.tokens.take(&["NULL"])) {
                 Some(function) => functions::call(function, vec![left], self.schemas),
                 None => Ok(binary(operator, left, self.sum()?)),

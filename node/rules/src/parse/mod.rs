@@ -40,6 +40,9 @@ struct Parser<'a> {
     is_closing: bool,
     /// The names of the present list of fields, and whether each is a part of the input.
     names: Vec<(Bytes, bool)>,
+    /// The names in double quotes that something is compared with.
+    quoted: Vec<String>,
+    doubts: Vec<String>,
 }
 
 pub(crate) fn statement(sql: &str, schemas: &Schemas) -> Result<Statement> {
@@ -58,8 +61,25 @@ pub(crate) fn statement(sql: &str, schemas: &Schemas) -> Result<Statement> {
         closing_names: CLOSING_FIELDS.map(Bytes::from).to_vec(),
         is_closing: false,
         names: Vec::new(),
+        quoted: Vec::new(),
+        doubts: Vec::new(),
     }
     .statement()
+}
+
+impl Statement {
+    /// Whether a message has a field of this name, or the statement makes one.
+    fn has_field(&self, name: &str) -> bool {
+        let of_each = self.each.iter().flat_map(|each| &each.fields);
+        let mut made = self
+            .fields
+            .iter()
+            .chain(of_each)
+            .chain(self.window.iter().flat_map(|window| &window.fields));
+        MESSAGE_FIELDS.split_whitespace().chain(CLOSING_FIELDS).any(|field| field == name)
+            || self.each.as_ref().is_some_and(|each| each.item == name)
+            || made.any(|field| matches!(field, Field::One(_, path) if path.root == name))
+    }
 }
 
 impl Parser<'_> {
@@ -87,7 +107,13 @@ impl Parser<'_> {
         if *self.tokens.peek() != Lexeme::End {
             return self.tokens.expected("the end of the statement");
         }
-        Ok(Statement { payload_keys: self.payload_keys, ..statement })
+        let texts = self.quoted.iter().filter(|name| !statement.has_field(name));
+        self.doubts.extend(texts.map(|name| {
+            format!(
+                "sql: \"{name}\" is the name of a field that no input has: write text as '{name}'"
+            )
+        }));
+        Ok(Statement { payload_keys: self.payload_keys, doubts: self.doubts, ..statement })
     }
 
     fn foreach(&mut self, statement: &mut Statement) -> Result<()> {

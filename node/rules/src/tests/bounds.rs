@@ -107,7 +107,8 @@ fn security_amplification_and_depth_are_refused() {
     ] {
         assert!(eval(&expr, "").is_err(), "{expr:.80}");
     }
-    let context = json!({"topic": "t", "payload": json!(vec![0; 1_001]).to_string()});
+    let context =
+        json!({"topic": "t", "payload": json!(vec![0; crate::query::ROWS_MAX + 1]).to_string()});
     assert!(rows("FOREACH payload DO item FROM 't'", &context).is_err());
 }
 

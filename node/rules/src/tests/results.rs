@@ -211,7 +211,7 @@ fn a_window_says_whether_it_lacks_inputs_and_survives_being_saved() {
     assert_eq!(closed(&first, NOW + 1_000), json!([{"k": 1, "n": 1, "v": 1, "lacks": true}]));
     feed(&first, &json!({"k": 1.0, "v": "120"}), NOW + 1_100).unwrap();
     let second = query(sql);
-    second.restore_windows(&first.save_windows().unwrap()).unwrap();
+    replay(&second, first.snapshot());
     feed(&second, &json!({"k": 1, "v": "95"}), NOW + 1_200).unwrap();
     assert_eq!(closed(&second, NOW + 2_000), json!([{"k": 1, "n": 2, "v": "120", "lacks": false}]));
     feed(&second, &json!({"k": 1, "v": 1}), NOW + 2_100).unwrap();
@@ -219,7 +219,7 @@ fn a_window_says_whether_it_lacks_inputs_and_survives_being_saved() {
         feed(&second, &json!({"k": 2, "v": 1}), NOW + 2_100).unwrap_err().contains("raise memory")
     );
     assert_eq!(closed(&second, NOW + 3_000), json!([{"k": 1, "n": 1, "v": 1, "lacks": true}]));
-    assert!(second.restore_windows(b"x").is_err());
+    assert!(second.replay(b"x", &mut <_>::default()).is_err());
 }
 
 #[test]
@@ -229,4 +229,120 @@ fn a_timestamp_of_messagepack_is_seconds() {
     assert_eq!(read("d7ff773594006955b900"), Ok(json!(1_767_225_600.5)));
     assert_eq!(read("c70cff00000000ffffffffffffffff"), Ok(json!(-1)));
     assert!(read("d6016955b900").unwrap_err().contains("extension"));
+}
+
+/// Stores the entries, and gives a query what is stored then.
+fn replay(query: &Query, entries: Vec<crate::Entry>) {
+    let (mut stored, mut replay) = (std::collections::BTreeMap::new(), crate::Replay::default());
+    for entry in entries {
+        match entry {
+            crate::Entry::Put(key, value) => drop(stored.insert(key, value)),
+            crate::Entry::DeletePrefix(prefix) => stored.retain(|key, _| !key.starts_with(&prefix)),
+        }
+    }
+    stored.values().for_each(|row| query.replay(row, &mut replay).unwrap());
+}
+
+#[test]
+fn a_crash_at_any_point_loses_no_acknowledged_input_and_closes_no_window_twice() {
+    let sql = "SELECT count(*) AS n FROM 't' GROUP BY payload.k, sliding('2s', '1s')";
+    // Large keys make the journal begin new epochs, and the pause lets it end.
+    let input = |no: u64| {
+        crate::Map::from([
+            ("qos".into(), 1_u64.into()),
+            (
+                "payload".into(),
+                Value::from(json!({"k": "k".repeat(90_000 + no as usize % 2)}).to_string()),
+            ),
+        ])
+    };
+    let times = Vec::from_iter((0..30).chain(70..80).map(|no| NOW + no * 250));
+    for crash in 0..times.len() {
+        let (mut running, mut entries, mut total) = (query(sql), Vec::new(), 0);
+        let mut count = |rows: Vec<crate::Result<crate::Map>>| {
+            total +=
+                rows.into_iter().map(|row| row.unwrap()[&b"n"[..]].int().unwrap()).sum::<i128>()
+        };
+        for (no, now) in times.iter().enumerate() {
+            if no == crash {
+                running = query(sql);
+                replay(&running, std::mem::take(&mut entries));
+                entries = running.snapshot();
+            }
+            count(running.close_recording(*now - 1, &mut entries));
+            count(running.close_recording(*now, &mut entries));
+            running.run_recording(&input(no as u64), *now, &mut entries).unwrap();
+        }
+        count(running.close(NOW + 60_000));
+        assert_eq!(total, 2 * times.len() as i128, "{crash}");
+    }
+}
+
+#[test]
+fn an_input_that_is_not_stored_makes_its_window_incomplete_after_a_crash() {
+    let sql = "SELECT count(*) AS n, window_incomplete AS lacks FROM 't' GROUP BY tumbling('1s')";
+    let (first, second, mut entries) = (query(sql), query(sql), Vec::new());
+    first.close(NOW);
+    for (qos, is_stored) in [(0_u64, false), (1, true), (0, true), (0, false)] {
+        let before = entries.len();
+        first
+            .run_recording(&crate::Map::from([("qos".into(), qos.into())]), NOW + 1, &mut entries)
+            .unwrap();
+        assert_eq!(entries.len() > before, is_stored);
+    }
+    replay(&second, entries);
+    assert_eq!(closed(&second, NOW + 1_000), json!([{"n": 2, "lacks": true}]));
+}
+
+#[test]
+fn values_of_different_types_have_no_order() {
+    let passes = |speed: serde_json::Value, condition: &str| {
+        let input = crate::Map::from([(
+            "payload".into(),
+            Value::from(json!({"speed": speed}).to_string()),
+        )]);
+        query(&format!("SELECT 1 AS a FROM 't' WHERE payload.speed {condition}"))
+            .run(&input, NOW)
+            .unwrap()
+            .is_some()
+    };
+    for speed in [json!(null), json!(false), json!({"value": 3}), json!([40])] {
+        assert!(
+            ["> 36", "<= 36", "BETWEEN 0 AND 99"].iter().all(|order| !passes(speed.clone(), order)),
+            "{speed}"
+        );
+        assert!(passes(speed, "<> 36"));
+    }
+    assert!(passes(json!("40"), "> 36"));
+    assert!(!passes(json!("stat/lamp/POWER"), "=~ 'stat/#/RESULT'"));
+}
+
+#[test]
+fn constants_that_cannot_work_are_named() {
+    let doubts = |condition: &str| {
+        query(&format!("SELECT payload.a AS a FROM 't' WHERE {condition}")).doubts().len()
+    };
+    assert_eq!([r#"clientid = "lamp""#, "topic =~ 'stat/#/RESULT'"].map(doubts), [1, 1]);
+    assert_eq!(
+        [
+            r#"clientid = "username""#,
+            r#"qos = "a""#,
+            "topic =~ 'stat/+'",
+            "topic =~ 'a/' + clientid"
+        ]
+        .map(doubts),
+        [0; 4]
+    );
+}
+
+#[test]
+fn a_batch_as_large_as_a_packet_gives_all_its_rows() {
+    let report = |no: u64| json!({"at": 1_700_000_000 + no, "lat": 48.1, "lon": 11.5, "speed": 13});
+    let payload = json!({"reports": Vec::from_iter((0..20_000).map(report))}).to_string();
+    let input = crate::Map::from([
+        ("payload".into(), Value::from(payload)),
+        ("username".into(), "car".into()),
+    ]);
+    let sql = "FOREACH payload.reports DO username, item.at AS at, item.lat AS lat, item.lon AS lon, item.speed * 3.6 AS kmh FROM 't'";
+    assert_eq!(query(sql).run(&input, NOW).unwrap().unwrap().len(), 20_000);
 }

@@ -1,4 +1,4 @@
-//! The open panes of one rule: adding inputs, closing windows, and saving them over a restart.
+//! The open panes of one rule: adding inputs, closing windows, and their stored form.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -32,13 +32,14 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
-    pub(crate) fn add(
+    /// The key of an input, and a pane of that input alone.
+    pub(super) fn pane_of(
         &mut self,
         window: &Window,
         sample: Sample,
         mut row: Map,
         now: u64,
-    ) -> Result<()> {
+    ) -> Result<(Vec<u8>, Pane)> {
         let Sample { key, time, mut summaries } = sample;
         self.since.get_or_insert(now);
         // After the clock was set back, input goes to the first window that is still open.
@@ -53,10 +54,14 @@ impl Groups {
         for value in summaries.iter_mut().map(|it| &mut it.1).chain(row.values_mut()) {
             *value = Exact::of(value).into();
         }
-        let panes = self.panes.get(&key);
+        Ok((key, Pane { end, at, summaries, row }))
+    }
+
+    pub(super) fn insert(&mut self, window: &Window, key: Vec<u8>, pane: Pane) -> Result<()> {
+        let (panes, Pane { end, at, .. }) = (self.panes.get(&key), &pane);
+        let (end, at) = (*end, *at);
         let place = panes.map_or(Err(0), |all| all.binary_search_by_key(&end, |pane| pane.end));
-        let (pane, old) =
-            (Pane { end, at, summaries, row }, panes.zip(place.ok()).map(|(all, at)| &all[at]));
+        let old = panes.zip(place.ok()).map(|(all, at)| &all[at]);
         let freed = old.map_or(0, Pane::bytes);
         let pane = match old.cloned() {
             Some(old) if old.at > at => window.merged(pane, old),
@@ -124,13 +129,8 @@ impl Groups {
 
     /// The state for [`Self::restore`].
     pub(crate) fn save(&self) -> Vec<u8> {
-        let pane = |pane: &Pane| {
-            let summaries = pane.summaries.iter().map(|it| (it.0, Exact::of(&it.1))).collect();
-            let row = pane.row.iter().map(|(name, it)| (name.to_vec(), Exact::of(it))).collect();
-            (pane.end, pane.at, summaries, row)
-        };
         let panes =
-            self.panes.iter().map(|(key, all)| (key.clone(), all.iter().map(pane).collect()));
+            self.panes.iter().map(|(key, all)| (key.clone(), all.iter().map(Pane::save).collect()));
         let saved: Saved = (self.closed, self.since, self.gaps.clone(), panes.collect());
         rmp_serde::to_vec(&saved).expect("numbers and bytes can be encoded")
     }
@@ -142,22 +142,50 @@ impl Groups {
         for (key, panes) in saved {
             this.bytes += KEY_BYTES + key.len();
             let all = this.panes.entry(key).or_default();
-            for (end, at, summaries, row) in panes {
-                if summaries.len() != window.aggregates.len() {
-                    return Err("they belong to another statement".to_owned());
-                }
-                let summaries = summaries.into_iter().map(|(count, it)| Summary(count, it.into()));
-                let row = row.into_iter().map(|(name, it)| (name.into(), it.into())).collect();
-                let pane = Pane { end, at, summaries: summaries.collect(), row };
+            for pane in panes {
+                let pane = Pane::restore(window, pane)?;
                 this.bytes += pane.bytes();
                 all.push_back(pane);
             }
         }
         Ok(this)
     }
+
+    /// The pane that ends then lacks an input.
+    pub(super) fn note_gap(&mut self, end: u64) {
+        self.gaps.insert(end);
+    }
+
+    /// The end of the last window that was closed.
+    pub(super) fn closed(&self) -> u64 {
+        self.closed
+    }
+
+    /// The end of the latest pane, or 0.
+    pub(super) fn last_end(&self) -> u64 {
+        self.panes.values().filter_map(|panes| Some(panes.back()?.end)).max().unwrap_or(0)
+    }
 }
 
 impl Pane {
+    pub(super) fn save(&self) -> SavedPane {
+        let summaries =
+            self.summaries.iter().map(|Summary(count, value)| (*count, Exact::of(value))).collect();
+        let row = self.row.iter().map(|(name, value)| (name.to_vec(), Exact::of(value))).collect();
+        (self.end, self.at, summaries, row)
+    }
+
+    pub(super) fn restore(window: &Window, saved: SavedPane) -> Result<Self> {
+        let (end, at, summaries, row) = saved;
+        if summaries.len() != window.aggregates.len() {
+            return Err("they belong to another statement".to_owned());
+        }
+        let summaries =
+            summaries.into_iter().map(|(count, value)| Summary(count, value.into())).collect();
+        let row = row.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        Ok(Self { end, at, summaries, row })
+    }
+
     fn bytes(&self) -> usize {
         let summaries = self.summaries.iter().map(|it| size_of::<Summary>() + held(&it.1));
         2 * size_of::<Self>() + summaries.sum::<usize>() + held_by_map(&self.row)
@@ -179,12 +207,12 @@ fn held_by_map(map: &Map) -> usize {
     nodes + map.iter().map(|(key, it)| key.len() + held(it)).sum::<usize>()
 }
 
-type SavedPane = (u64, u64, Vec<(u64, Exact)>, Vec<(Vec<u8>, Exact)>);
+pub(super) type SavedPane = (u64, u64, Vec<(u64, Exact)>, Vec<(Vec<u8>, Exact)>);
 type Saved = (u64, Option<u64>, BTreeSet<u64>, Vec<(Vec<u8>, Vec<SavedPane>)>);
 
 /// A value as it is stored. Unlike a row in MessagePack, it keeps undefined and long integers.
 #[derive(Serialize, Deserialize)]
-enum Exact {
+pub(super) enum Exact {
     Undefined,
     Null,
     Bool(bool),

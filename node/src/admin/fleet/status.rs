@@ -108,6 +108,11 @@ impl Admin {
                 format!("{backlog} messages and rows wait for other nodes and destinations"),
             ));
         }
+        if self.mesh.load().members.iter().any(is_cloud) {
+            raised.extend(self.rules.stuck_sinks().map(|sink| {
+                Alarm::new("backlog", format!("the cloud tier is linked, and takes no rows for {sink}: it has no such sink, or that fails"))
+            }));
+        }
         raised.extend(self.dashboard.backlogs.alarms());
         let region = &self.node.region;
         let is_abroad = |it: &MemberView| it.serves_clients() && it.region.as_ref() != Some(region);
