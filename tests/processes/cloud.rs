@@ -137,3 +137,16 @@ fn a_cloud_tier_that_comes_late_gets_everything() {
     });
     println!("{lag}");
 }
+
+#[test]
+fn another_lake_is_refused_and_a_moved_one_is_the_same() {
+    let site = Site::new();
+    let mut cloud = site.cloud("cloud", &[]).started();
+    cloud.terminate();
+    let moved = site.path("moved");
+    std::fs::rename(site.lake(), &moved).unwrap();
+    assert!(cloud.refuses_to_start().contains("is not the lake that this process has written to"));
+    assert!(!site.lake().exists());
+    cloud.replace_option("--lake", &moved.display().to_string());
+    cloud.start();
+}

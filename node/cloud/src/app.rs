@@ -37,6 +37,7 @@ use crate::admin::query::Queries;
 use crate::admin::{self, AdminState, Extras, SourceViews};
 use crate::fleet::CloudHost;
 pub use crate::fleet::problems;
+use crate::lake_id;
 use crate::leases::{self, Held, Keeper};
 use crate::member::Member;
 use crate::reload::Reloader;
@@ -107,6 +108,7 @@ impl App {
             return Err("the cloud tier needs a mesh: give --mesh-listen or --join".to_owned());
         }
         let lake: Lake = config.lake.dir.parse().map_err(|e| format!("lake.dir: {e}"))?;
+        lake_id::check(&lake, &config.node.data_dir).await.map_err(|error| error.to_string())?;
         let mut sink = DeltaSink::new(lake.clone());
         sink.ensure(DEFAULT_STREAM_NAME).await.map_err(|e| format!("lake '{lake}': {e}"))?;
 
@@ -121,6 +123,7 @@ impl App {
         let store =
             RocksStore::open(&store_config, &node_id, rand::random()).map_err(|e| e.to_string())?;
         Readers::Owner.restrict(&config.node.data_dir);
+        lake_id::remember(&lake, &config.node.data_dir).await.map_err(|error| error.to_string())?;
         let restored = Restored::load(&store).map_err(|e| e.to_string())?;
 
         let links_config = links_config(&config, &node_id)?;

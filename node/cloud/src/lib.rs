@@ -20,6 +20,7 @@ mod dead_letters;
 #[doc(hidden)]
 pub mod erase;
 mod fleet;
+mod lake_id;
 mod leases;
 pub mod member;
 mod origin_check;
