@@ -7,6 +7,7 @@ mod framing;
 mod ivim;
 mod ivim1;
 mod j2735;
+mod sae_spat;
 mod safety;
 mod sites;
 mod spatem1;
@@ -21,7 +22,7 @@ use c_its_parser::standards::cpm_1::cpm_pdu_descriptions::CPM;
 use c_its_parser::standards::cpm_2_1_1::cpm_pdu_descriptions::CollectivePerceptionMessage;
 use c_its_parser::standards::denm_1_3_1::denm_pdu_descriptions as release1;
 use c_its_parser::standards::denm_2_2_1::denm_pdu_description::DENM;
-use c_its_parser::standards::dsrc_2_2_1::etsi_its_dsrc::{MapData, SPAT};
+use c_its_parser::standards::dsrc_2_2_1::etsi_its_dsrc::MapData;
 use c_its_parser::standards::mapem_2_2_1::mapem_pdu_descriptions::MAPEM;
 use c_its_parser::standards::spatem_2_2_1::spatem_pdu_descriptions::SPATEM;
 use serde_json::Value;
@@ -54,7 +55,7 @@ const OTHER_TYPES: [(u8, &str); 10] = [
 enum Message {
     Safety(Safety),
     SaeMap(Box<MapData>),
-    SaeSpat(Box<SPAT>),
+    SaeSpat(Box<sae_spat::Spat>),
     CamV1(Box<version1::Cam>),
     Cam(Box<CAM>),
     DenmV1(Box<version1::Denm>),

@@ -166,9 +166,7 @@ impl TableBuilder {
             self.payload.append_value(&record.payload);
             let json = json::read(&record.payload);
             self.json.append_option(json.map(|(text, _)| text));
-            let numbers =
-                json.map(|(_, numbers)| numbers).filter(|it| it.iter().any(Option::is_some));
-            let numbers = numbers.or_else(|| of_v2x(&record.payload)).unwrap_or_default();
+            let numbers = numbers_of(&record.topic, &record.payload, json);
             for (column, number) in self.numbers.iter_mut().zip(numbers) {
                 column.append_option(number);
             }
@@ -211,6 +209,35 @@ impl TableBuilder {
     }
 }
 
+/// The well-known numbers of a message, without those that its format marks as unavailable.
+fn numbers_of(topic: &str, payload: &[u8], json: Option<(&str, json::Numbers)>) -> json::Numbers {
+    let of_teltonika = topic.contains("teltonika/").then(|| of_teltonika(payload)).flatten();
+    // Vanetza's CAM has them at its top level, with ETSI's numbers for "unavailable".
+    let plain = json.filter(|(text, numbers)| {
+        numbers.iter().any(Option::is_some) && !text.contains("\"semiMajorConf\"")
+    });
+    of_teltonika
+        .or(plain.map(|(_, numbers)| numbers))
+        .or_else(|| of_v2x(payload))
+        .unwrap_or_default()
+}
+
+/// A record without a fix repeats the last position, and has zeros for speed and angle.
+fn of_teltonika(payload: &[u8]) -> Option<json::Numbers> {
+    #[derive(serde::Deserialize)]
+    struct Record {
+        lat: i32,
+        lon: i32,
+        speed: u16,
+        angle: u16,
+        satellites: u8,
+    }
+    let Record { lat, lon, speed, angle, satellites } = serde_json::from_slice(payload).ok()?;
+    let has_fix = satellites > 0 && (lat, lon) != (0, 0);
+    let numbers = [f64::from(lat) / 1e7, f64::from(lon) / 1e7, speed.into(), angle.into()];
+    Some(numbers.map(|number| has_fix.then_some(number)))
+}
+
 /// The well-known numbers of an ETSI message.
 fn of_v2x(payload: &[u8]) -> Option<json::Numbers> {
     // Other JSON is not worth parsing twice.
@@ -229,6 +256,19 @@ fn of_v2x(payload: &[u8]) -> Option<json::Numbers> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_teltonika_record_gives_degrees_and_nothing_without_a_fix() {
+        for (satellites, wanted) in [(7, [48.1, -11.5, 50.0, 90.0].map(Some)), (0, [None; 4])] {
+            let record = format!(
+                r#"{{"lat":481000000,"lon":-115000000,"angle":90,"satellites":{satellites},"speed":50}}"#
+            );
+            assert_eq!(
+                numbers_of("teltonika/1/up", record.as_bytes(), json::read(record.as_bytes())),
+                wanted
+            );
+        }
+    }
 
     #[test]
     fn columns_in_memory_are_those_of_the_table() {

@@ -70,8 +70,10 @@ pub(super) fn write(fields: &[Field], from: &mut Reader<'_>, json: &mut Json) ->
     for field in fields {
         match *field {
             Field::Number(name, width) => {
-                count = from.number(width)?;
-                json.key(name).number(count);
+                let number = from.number(width)?;
+                json.key(name).number(number);
+                // The two highest values are "abnormal" and "invalid", and count nothing.
+                count = if number | 1 == u32::MAX >> (32 - 8 * width) { 0 } else { number };
             }
             Field::Text(name, bytes) => json.key(name).text(&label(from.bytes(bytes)?)),
             Field::Digits(name, bytes) => json.key(name).text(&hex::encode(from.bytes(bytes)?)),

@@ -21,7 +21,9 @@ pub(super) fn of(message: &Message, now: u64) -> Decoded {
     match message {
         Message::Safety(it) => it.decoded(now),
         Message::SaeMap(it) => sites::of_map(None, it, j2735::LONGITUDE_SHIFT),
-        Message::SaeSpat(it) => sites::of_spatem(None, it.intersections.0.iter().map(|it| &it.id)),
+        Message::SaeSpat(spat) => {
+            sites::of_spatem(None, spat.intersections.iter().map(|state| &state.id))
+        }
         Message::CamV1(it) => of_cam_v1(it, now).into(),
         Message::Cam(it) => of_cam(it, now).into(),
         Message::DenmV1(it) => {

@@ -1,4 +1,4 @@
-//! The blocks of a report. They have no length and differ by edition, so the first unknown one ends the decoding.
+//! The blocks of a report. Only makers' blocks have a length, so another unknown one ends the decoding.
 
 use super::Edition::{self, Of2016, Of2025};
 use crate::codec::json::Json;
@@ -17,25 +17,59 @@ const WGS_84: u32 = 1;
 pub(super) fn write(edition: Edition, from: &mut Reader<'_>, json: &mut Json) -> Option<String> {
     let mut found = None;
     json.key("Infos").begin_array();
-    while let Some((kind, rest)) = from.rest.split_first() {
-        let mut block = Reader::new(rest);
-        json.begin_object().key("Type");
-        let decode = |json: &mut Json| {
-            let (name, fields) = block_of(edition, *kind)?;
-            json.text(name);
-            layout::write(fields, &mut block, json)
-        };
-        if json.attempt(decode) {
-            found = if *kind == LOCATION { fix(edition, Reader::new(rest)) } else { found };
-            *from = block;
-        } else {
-            json.text("CustomData");
-            json.key("Data").base64(from.take_rest());
+    while !from.rest.is_empty() && json.attempt(|json| standard(edition, from, json, &mut found)) {}
+    // Makers do not all keep to the length, so it counts only if all that follows can be decoded.
+    let (mut rest, mut fix) = (*from, found.clone());
+    let is_whole = json.attempt(|json| {
+        while !rest.rest.is_empty() {
+            of_makers(&mut rest, json).or_else(|| standard(edition, &mut rest, json, &mut fix))?;
         }
-        json.end_object();
+        Some(())
+    });
+    let rest = from.take_rest();
+    if is_whole {
+        found = fix;
+    } else {
+        custom(rest, json);
     }
     json.end_array();
     found
+}
+
+/// Takes one block of the standard, and notes its fix if it is a location.
+fn standard(
+    edition: Edition,
+    from: &mut Reader<'_>,
+    json: &mut Json,
+    found: &mut Option<String>,
+) -> Option<()> {
+    let (kind, rest) = from.rest.split_first()?;
+    let ((name, fields), mut block) = (block_of(edition, *kind)?, Reader::new(rest));
+    json.begin_object().key("Type").text(name);
+    layout::write(fields, &mut block, json)?;
+    json.end_object();
+    if *kind == LOCATION {
+        *found = fix(edition, Reader::new(rest));
+    }
+    *from = block;
+    Some(())
+}
+
+/// Takes adjacent blocks of the maker's as one, with their types and lengths.
+fn of_makers(from: &mut Reader<'_>, json: &mut Json) -> Option<()> {
+    let mut end = *from;
+    while let [0x80..=0xFE, rest @ ..] = end.rest {
+        end = Reader::new(rest);
+        end.counted(2)?;
+    }
+    let blocks = from.bytes(from.rest.len() - end.rest.len())?;
+    (!blocks.is_empty()).then(|| custom(blocks, json))
+}
+
+fn custom(bytes: &[u8], json: &mut Json) {
+    json.begin_object().key("Type").text("CustomData");
+    json.key("Data").base64(bytes);
+    json.end_object();
 }
 
 fn fix(edition: Edition, mut from: Reader<'_>) -> Option<String> {

@@ -251,8 +251,8 @@ impl Codec for Gbt32960 {
             VEHICLE_LOGIN => (Some("vlogin"), true),
             PLATFORM_LOGIN => (Some("plogin"), true),
             HEARTBEAT | TIME => (None, true),
-            REPORT => (Some("info"), self.answers_reports),
-            REISSUED_REPORT => (Some("reinfo"), self.answers_reports),
+            REPORT => (Some("info"), true),
+            REISSUED_REPORT => (Some("reinfo"), true),
             VEHICLE_LOGOUT => (Some("vlogout"), self.answers_reports),
             PLATFORM_LOGOUT => (Some("plogout"), self.answers_reports),
             ACTIVATION => (Some("activation"), self.answers_reports),
@@ -261,8 +261,12 @@ impl Codec for Gbt32960 {
         if let Some(last) = last {
             self.publish(&frame, last, &mut reading);
         }
-        let answer =
-            || Answer { stored: frame.answer(SUCCESS, now), refused: frame.answer(FAILURE, now) };
+        // B.2.1: a good report gets no answer, and a terminal sends one again that gets the error flag.
+        let is_silent = !self.answers_reports && matches!(frame.command, REPORT | REISSUED_REPORT);
+        let answer = || Answer {
+            stored: if is_silent { Vec::new() } else { frame.answer(SUCCESS, now) },
+            refused: frame.answer(FAILURE, now),
+        };
         reading.answer = is_answered.then(answer);
         reading.answers_command = self.last_command.is_some_and(|sent| sent.is_answered_by(&frame));
         reading
@@ -323,6 +327,28 @@ mod tests {
             assert!(verdicts.peek().is_some(), "{cut}");
             assert!(verdicts.all(|it| matches!(it, Framing::Corrupt(at) if at == cut)), "{cut}");
         }
+    }
+
+    #[test]
+    fn a_position_is_read_behind_an_invalid_count_and_a_makers_block() {
+        let alarm = [7, 3, 0, 0, 0, 2, 0, 0xFE, 0xFF, 0];
+        let location =
+            [&[5, 0][..], &11_500_000_u32.to_be_bytes(), &48_100_000_u32.to_be_bytes()].concat();
+        let report = frame(
+            Edition::Of2016,
+            REPORT,
+            REQUEST,
+            &[&alarm[..], &[0x81, 0, 2, 9, 9], &location].concat(),
+        );
+        let reading = logged_in(Edition::Of2016).read(&report, NOW);
+        let json: serde_json::Value = serde_json::from_slice(&reading.reports[0].payload).unwrap();
+        let types = Vec::from_iter(
+            json["Data"]["Infos"].as_array().unwrap().iter().map(|block| &block["Type"]),
+        );
+        assert_eq!(types, ["Alarm", "CustomData", "Location"]);
+        assert_eq!(reading.reports[0].position.as_deref(), Some("48.100000,11.500000"));
+        let Answer { stored, refused } = reading.answer.unwrap();
+        assert_eq!((stored.len(), refused[3]), (0, FAILURE));
     }
 
     #[test]

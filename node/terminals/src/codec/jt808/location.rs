@@ -106,7 +106,12 @@ fn known(id: u32, from: &mut Reader<'_>, json: &mut Json) -> Option<()> {
         (0x03, _) => Number("speed", 2),
         (0x04, _) => Number("alarm_id", 2),
         (0x05, _) => RestBase64("tire_pressure"),
-        (0x06, 2) => return from.number(2).map(|it| json.key("carriage_temp").number(it as i16)),
+        (0x06, 2) => {
+            // The standard has a sign bit, and many terminals a two's complement. No temperature is both.
+            let raw = from.number(2)? as i16;
+            json.key("carriage_temp").number(if raw < -0x4000 { -(raw & 0x7FFF) } else { raw });
+            return Some(());
+        }
         (0x11, 1) => Object("overspeed_alarm", &[TYPE]),
         (0x11, _) => Object("overspeed_alarm", &[TYPE, ID]),
         (0x12, _) => Object("in_out_alarm", &[TYPE, ID, Number("direction", 1)]),
