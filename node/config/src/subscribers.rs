@@ -21,9 +21,9 @@ pub(crate) struct AddedSessionRule {
 #[non_exhaustive]
 pub enum UnsupportedFilters {
     /// They are granted, and the first of each kind is logged.
-    #[default]
     Warn,
     /// They get 0x8F.
+    #[default]
     Refuse,
 }
 

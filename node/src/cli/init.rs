@@ -242,9 +242,6 @@ advertise = "{advertise}"
 topology = "{topology}"
 ca = {authorities}
 
-[session]
-unsupported_filters = "refuse"
-
 [settings]
 issuers = ["{node_id}"]
 

@@ -204,11 +204,11 @@ fn beyond_a_rate_qos_0_is_dropped_but_safety_passes_and_no_publisher_waits() {
 #[test]
 fn a_stream_is_not_granted_in_silence() {
     let site = Site::new();
-    let warns = site.node("warns").started();
+    let warns = site.node("warns").with(["session.unsupported_filters=warn"]).started();
     assert_eq!(connected(&warns, "a").subscribe("$stream/s", QoS::AtMostOnce), ReasonCode::Success);
     connected(&warns, "b").subscribe("$stream/t", QoS::AtMostOnce);
     assert_eq!(warns.log().matches("session.unsupported_filters").count(), 1);
-    let refuses = site.node("refuses").with(["session.unsupported_filters=refuse"]).started();
+    let refuses = site.node("refuses").started();
     let answer = connected(&refuses, "a").subscribe("$stream/s", QoS::AtMostOnce);
     assert_eq!(answer, ReasonCode::TopicFilterInvalid);
 }

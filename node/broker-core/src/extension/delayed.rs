@@ -35,7 +35,10 @@ impl DelayedTopic {
         let delay = if secs <= DELAY_SECS_MAX {
             Duration::from_secs(secs)
         } else {
-            UnixMillis(secs.checked_mul(1_000)?).since(now)
+            // A moment long past is a delay that is too long, such as 60 days.
+            Some(UnixMillis(secs.checked_mul(1_000)?))
+                .filter(|moment| now.since(*moment) <= longest)?
+                .since(now)
         };
         if delay > longest || topic.starts_with(DELAYED_PREFIX) || is_reserved(topic) {
             return None;
@@ -132,6 +135,7 @@ mod tests {
             ("1000000010/a", Some(9_500)),
             ("999999999/a", Some(0)),
             ("1004294969/a", None),
+            ("5184000/a", None),
             ("99999999999999999999999/a", None),
             ("", None),
             ("5", None),

@@ -18,6 +18,9 @@ use crate::admin::settings::{Changed, Outcome, blocking, changed, invalid};
 
 const NO_ROLES: &str = "roles: expected names, separated by commas or as a JSON list";
 
+const COLUMNS: [&str; 6] =
+    ["user_id", "password", "password_hash", "salt", "is_superuser", "roles"];
+
 /// A row, and where it is in the file.
 type Row = (String, Map<String, Value>);
 
@@ -54,6 +57,16 @@ fn parse(body: &[u8], scheme: Scheme, directory: &Directory) -> Result<Vec<Chang
     if rows.is_empty() {
         return Err("the file has no users".to_owned());
     }
+    let known = |column: &String| COLUMNS.contains(&column.as_str()) || column.is_empty();
+    if let Some((place, column)) = rows
+        .iter()
+        .find_map(|(place, row)| Some((place, row.keys().find(|column| !known(column))?)))
+    {
+        return Err(format!(
+            "{place}: unknown column {column:?}: remove it, or use {}",
+            COLUMNS.join(", ")
+        ));
+    }
     let one =
         |(place, row): Row| change(&row, scheme, directory).map_err(|it| format!("{place}: {it}"));
     Ok(rows.into_iter().map(one).collect::<Result<BTreeMap<_, _>, _>>()?.into_iter().collect())
@@ -76,6 +89,8 @@ fn csv_rows(text: &str) -> Result<Vec<Row>, String> {
     let mut reader =
         csv::ReaderBuilder::new().delimiter(separator).flexible(true).from_reader(text.as_bytes());
     let names = reader.headers().map_err(|error| error.to_string())?;
+    // Otherwise a blank may be part of a password.
+    let is_spaced = names.iter().any(|name| name.starts_with(' '));
     let names: Vec<String> = names.iter().map(|name| name.trim().to_lowercase()).collect();
     let mut rows = Vec::new();
     for record in reader.records() {
@@ -85,7 +100,11 @@ fn csv_rows(text: &str) -> Result<Vec<Row>, String> {
             return Err(format!("line {line}: more fields than the header names"));
         }
         if record.iter().any(|cell| !cell.trim().is_empty()) {
-            let cells = names.iter().cloned().zip(record.iter().map(Value::from));
+            let cells = names.iter().cloned().zip(
+                record
+                    .iter()
+                    .map(|cell| Value::from(if is_spaced { cell.trim_start() } else { cell })),
+            );
             rows.push((format!("line {line}"), cells.collect()));
         }
     }
@@ -119,7 +138,11 @@ fn change(
         (None, _) => directory.user(name).map(|user| user.roles.clone()).unwrap_or_default(),
     };
     let is_superuser =
-        text("is_superuser").is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
+        match text("is_superuser").unwrap_or_default().trim().to_ascii_lowercase().as_str() {
+            "true" | "1" | "yes" => true,
+            "false" | "0" | "no" | "" => false,
+            _ => return Err("is_superuser: expected true or false".to_owned()),
+        };
     let user = serde_json::to_vec(&User { password: Some(password), is_superuser, roles });
     Ok((users::key_of(name)?, Some(user.map_err(|error| error.to_string())?.into())))
 }
@@ -133,6 +156,26 @@ mod tests {
 
     fn imported(text: &str) -> Result<Vec<Change>, String> {
         parse(text.as_bytes(), Scheme::default(), &Directory::default())
+    }
+
+    #[test]
+    fn what_people_type_is_read_as_meant_or_refused() {
+        let user = |text| {
+            serde_json::from_slice::<User>(imported(text).unwrap()[0].1.as_ref().unwrap()).unwrap()
+        };
+        let spaced = user("user_id, password, is_superuser\nu, secret, 1");
+        assert!(spaced.is_superuser && spaced.password.unwrap().verify(b"secret"));
+        assert!(user("user_id,password\nu, secret").password.unwrap().verify(b" secret"));
+        assert!(
+            imported("user_id,password,role\nu,p,a")
+                .unwrap_err()
+                .contains("unknown column \"role\"")
+        );
+        assert!(
+            imported("user_id,password,is_superuser\nu,p,wahr")
+                .unwrap_err()
+                .contains("is_superuser")
+        );
     }
 
     #[test]

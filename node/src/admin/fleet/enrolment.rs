@@ -395,7 +395,9 @@ impl GrantFields {
 
     /// `retired_at`: no backlog needs the permits that were retired until then, if the grant begins to have permits now.
     fn change(self, mut grant: Grant, is_first: bool, retired_at: u64) -> Result<Grant, ApiError> {
-        let given = |list: Vec<String>| list.into_iter().filter(|it| !it.is_empty()).collect();
+        let given = |list: Vec<String>| {
+            list.iter().map(|item| item.trim().to_owned()).filter(|item| !item.is_empty()).collect()
+        };
         grant.end_draining();
         grant.role = self.role.unwrap_or(grant.role);
         grant.region = self.region.unwrap_or(grant.region);

@@ -87,7 +87,8 @@ impl QueueFields {
                 size.map_err(|_| invalid("bytes_max", "expected a size such as 256MiB"))?.0
             }
         };
-        spec.topic_filter = self.topic_filter.unwrap_or(spec.topic_filter);
+        spec.topic_filter =
+            self.topic_filter.map_or(spec.topic_filter, |filter| filter.trim().to_owned());
         spec.messages_max = self.messages_max.unwrap_or(spec.messages_max);
         spec.policy = self.policy.unwrap_or(spec.policy);
         spec.attempts_max = self.attempts_max.unwrap_or(spec.attempts_max);

@@ -216,6 +216,12 @@ async fn add(State(admin): Shared, Body(new): Body<NewJob>) -> Saved {
         return Err(ApiError::invalid("give a document, a file or both"));
     } else if new.stop_after.is_some() && new.stop_percent.is_none() {
         return Err(ApiError::invalid("stop_after: it needs stop_percent"));
+    } else if let Some(thing) =
+        new.things.iter().find(|thing| thing.trim() != *thing || thing.contains(", "))
+    {
+        return Err(ApiError::invalid(format!(
+            "things: {thing:.140?} has white space at an end, or is a list: give each name by itself"
+        )));
     }
     let mut spec = Spec::default();
     (spec.document, spec.things, spec.role, spec.mountpoint) =

@@ -319,6 +319,24 @@ fn things_of(given: &str) -> Result<Vec<String>, Failure> {
     names_in(&text_of(given)?).ok_or_else(wrong)
 }
 
+/// What a spreadsheet may have above the names, in lower case and without separators.
+const HEADERS: [&str; 14] = [
+    "vin",
+    "vins",
+    "fin",
+    "id",
+    "name",
+    "names",
+    "thing",
+    "things",
+    "thingname",
+    "vehicle",
+    "vehicles",
+    "vehicleid",
+    "clientid",
+    "username",
+];
+
 /// `None` for a table with several columns, and for other JSON than a list of names.
 fn names_in(list: &str) -> Option<Vec<String>> {
     if list.trim_start().starts_with(['[', '{']) {
@@ -328,9 +346,16 @@ fn names_in(list: &str) -> Option<Vec<String>> {
         let cells = line.split([',', ';', '\t']).map(|it| it.trim().trim_matches('"').to_owned());
         Vec::from_iter(cells.filter(|it| !it.is_empty()))
     };
-    let lines = list.split(['\n', '\r']).filter_map(|it| it.split('#').next());
-    let rows = Vec::from_iter(lines.map(cells).filter(|it| !it.is_empty()));
-    (rows.len() == 1 || rows.iter().all(|it| it.len() == 1)).then(|| rows.concat())
+    // Within a word, `#` is part of the name, which the node then refuses.
+    let lines = list.split(['\n', '\r']).filter(|line| !line.trim_start().starts_with('#'));
+    let lines = lines.filter_map(|line| line.split(" #").next()?.split("\t#").next());
+    let mut rows = Vec::from_iter(lines.map(cells).filter(|row| !row.is_empty()));
+    let is_header =
+        |cell: &String| HEADERS.contains(&&*cell.to_lowercase().replace([' ', '_', '-'], ""));
+    if rows.len() > 1 && matches!(&rows[0][..], [cell] if is_header(cell)) {
+        rows.remove(0);
+    }
+    (rows.len() == 1 || rows.iter().all(|row| row.len() == 1)).then(|| rows.concat())
 }
 
 fn json_of(option: &str, given: Option<&str>) -> Result<Option<Value>, Failure> {
@@ -360,9 +385,11 @@ fn text_of(given: &str) -> Result<String, Failure> {
 mod tests {
     #[test]
     fn a_list_may_have_comments_quotes_and_any_line_ends() {
-        for list in ["# pilot\r\n\"a\";\r b # van\n\n", "a, b", r#"["a", "b"]"#] {
+        for list in ["# pilot\r\n\"a\";\r b # van\n\n", "a, b", "Thing_Name\na\nb", r#"["a", "b"]"#]
+        {
             assert_eq!(super::names_in(list).unwrap(), ["a", "b"]);
         }
         assert_eq!(super::names_in("name,model\na,van"), None);
+        assert_eq!(super::names_in("car#7").unwrap(), ["car#7"]);
     }
 }
