@@ -115,8 +115,6 @@ tls:
   client_crl: /etc/verge/client-ca/crl.pem
   {{- end }}
   {{- end }}
-session:
-  unsupported_filters: refuse
 auth:
   allow_anonymous: never
   {{- if $clients.usersSecretName }}
