@@ -167,7 +167,7 @@ test: test-rust test-counts ## The short check: one small instance of every kind
 		--set handover.linger=2s --set shutdown.deadline=2s
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync=line test-libraries test-scripts
 	@$(STEP) "demo" 300 $(MAKE) --no-print-directory --assume-old=demo-programs run DEMO_ARGS='--vehicles 10 --seconds 10 --calm'
-	@[ -z "$$VERGE_TEST_UNPRIVILEGED" ] || echo "SKIPPED without root: full disks, network namespaces and the doors"
+	@[ -z "$$VERGE_TEST_UNPRIVILEGED" ] || echo "SKIPPED without root: full disks, network namespaces, the doors and the shipped set-ups' power failures"
 
 # Two parts of `test` that run side by side: the first keeps a core busy, and the second mostly waits.
 # Without `MAKEFLAGS=`, cargo looks for make's job server.
@@ -182,6 +182,7 @@ test-scripts:
 	@$(STEP) "reference" 300 deploy/reference/generate.py --check $(BIN)
 	@$(STEP) "monitoring" 600 tests/deploy/monitoring.sh $(DIRS)
 	@BIN_DIR=$(abspath $(BIN)) $(STEP) "doors" 300 tests/deploy/doors.py
+	@BIN_DIR=$(abspath $(BIN)) $(STEP) "power failures" 300 tests/deploy/power.py
 	@$(STEP) "V2X" 900 tests/v2x/run.sh $(DIRS)
 	@$(STEP) "vehicle examples" 600 tests/vehicles/run.sh $(DIRS)
 	@MAKEFLAGS= $(STEP) "package" 600 tests/deploy/package.sh $(DIRS)

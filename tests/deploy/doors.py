@@ -17,7 +17,6 @@ import socket
 import ssl
 import sys
 import textwrap
-import tomllib
 import unittest
 from collections.abc import Iterator
 from contextlib import closing
@@ -26,16 +25,10 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import monitoring_harness
-from monitoring_harness import DEADLINE_SECONDS, ROOT, Site
+from monitoring_harness import DEADLINE_SECONDS, ROOT
+from shipped import LISTED, Shipped, compose_members, program_of
 
-LISTED = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
 ROUTES: list[str] = LISTED["routes"]
-CHART = ROOT / "deploy/helm/verge"
-# The names that the set-ups dial. No other resolves.
-HOSTS = """\
-127.0.0.1 localhost dispatch.example.com mqtt.example.com
-192.0.2.1 regional-1 rsu-1 rsu-2 cloud-1 verge-mesh.verge.svc.cluster.local
-"""
 # The answers of a route that an address does not serve.
 ABSENT = re.compile(r"no such path|serves only probes and metrics")
 # How `verge pub` reports a server that refuses it.
@@ -59,16 +52,11 @@ class Lists(unittest.TestCase):
             self.assertTrue(hasattr(Doors, f"test_{name}"), f"no test starts {name}")
 
 
-class Doors(Site):
+class Doors(Shipped):
     def setUp(self) -> None:
         super().setUp()
         self.name = self.id().rpartition(".test_")[2]
-        self.etc = self.dir / "etc/verge"
-        self.etc.mkdir(parents=True)
         self.unread = set(LISTED["files"].get(self.name, []))
-        # The machine's disk may be nearly full.
-        self.env["VERGE__STORAGE__RESERVE_BYTES"] = "0"
-        self.isolate()
 
     def test_bare(self) -> None:
         self.run_ready("node", "verge", "run")
@@ -101,22 +89,18 @@ class Doors(Site):
         self.check()
 
     def test_compose(self) -> None:
-        copy = self.dir / "compose"
-        shutil.copytree(ROOT / "deploy/compose", copy, ignore=shutil.ignore_patterns("secrets*"))
-        self.call(copy / "setup.sh")
+        secrets = self.make_compose_secrets()
         for name in ("node", "cloud", "acl"):
             self.install(f"deploy/compose/config/{name}.toml", f"config/{name}.toml")
         services = self.read("deploy/compose.yaml")
         self.assertEqual(
             re.findall(r"- (.*:\d+:\d+)$", services, re.MULTILINE), LISTED["published"]
         )
-        members = re.findall(
-            r"(?ms)^  ([\w-]+):\n(?:(?!^  \S).)*?\s(run --config .*?)\n    \w", services
-        )
+        members = compose_members(services)
         self.assertEqual({name for name, _ in members}, LISTED["compose"].keys())
         for name, command in members:
             (self.etc / "secrets").unlink(missing_ok=True)
-            (self.etc / "secrets").symlink_to(copy / "secrets" / name)
+            (self.etc / "secrets").symlink_to(secrets / name)
             self.run_ready(name, program_of(name), *shlex.split(command), f"--data-dir={name}")
             self.check(name)
 
@@ -224,21 +208,12 @@ class Doors(Site):
         self.check()
 
     def check_chart(self, *values: str) -> None:
-        if not shutil.which("helm") and not os.environ.get("CI"):
-            self.skipTest("helm is missing: install it or micromamba, and run make test-deps")
-        options = ("--namespace=verge", "--set=image.repository=verge", *values)
-        objects = self.call("helm", "template", "verge", CHART, *options).stdout
+        configs = self.render_chart(*values)
         self.unread.clear()
-        acl, *_ = blocks("acl", objects)
-        for name, config in zip(
-            ("verge-0", "verge-cloud-0"), blocks("verge.toml", objects), strict=True
-        ):
+        for name, config in zip(("verge-0", "verge-cloud-0"), configs, strict=True):
             self.make_credentials(name)
             self.call("verge", "passwd", self.etc / "users.txt", "olga", stdin="password of olga\n")
-            (self.etc / "acl.txt").write_text(acl)
-            for mounted, made in LISTED["mounts"].items():
-                config = config.replace(f'"/etc/verge/{mounted}"', f'"/etc/verge/{made}"')
-            (self.etc / "verge.toml").write_text(self.relocated(config))
+            (self.etc / "verge.toml").write_text(config)
             own = (f"--config={self.etc}/verge.toml", f"--node-id={name}", f"--data-dir={name}")
             self.run_ready(
                 name, program_of(name), "run", *own, "--set=mesh.advertise=192.0.2.1:7883"
@@ -327,49 +302,9 @@ class Doors(Site):
                     found.append(f"{table[:3]} {address_of(row[1])}")
         return found
 
-    def isolate(self) -> None:
-        os.unshare(os.CLONE_NEWNET | os.CLONE_NEWNS)
-        self.call("mount", "--make-rprivate", "/")
-        self.call("ip", "link", "set", "lo", "up")
-        self.call("ip", "address", "add", "192.0.2.1/24", "dev", "lo")
-        for name, text in {"hosts": HOSTS, "nsswitch.conf": "hosts: files\n"}.items():
-            (self.dir / name).write_text(text)
-            self.call("mount", "--bind", self.dir / name, f"/etc/{name}")
-            self.addCleanup(self.call, "umount", f"/etc/{name}")
-
-    def make_credentials(self, node: str) -> None:
-        """Writes the files that edge-configs/production/README.md lists."""
-        for name, ca, what in (
-            ("mesh", "mesh", ("node", node)),
-            ("server", "client", ("server", f"{node}.example.com", "localhost")),
-            ("admin", "mesh", ("server", f"admin.{node}.example.com", "127.0.0.1")),
-        ):
-            for file in self.issue(f"{ca}-ca", *what):
-                shutil.copy(file, self.etc / f"{name}{file.suffix}")
-            for kind in ("ca", "crl"):
-                shutil.copy(self.dir / f"{ca}-ca/{kind}.pem", self.etc / f"{ca}-{kind}.pem")
-        for name in ("admin", "deploy", "monitoring"):
-            self.write_secret(f"etc/verge/{name}.secret")
-
-    def relocated(self, text: str) -> str:
-        return re.sub(r"/(etc|var/lib)/(verge|haproxy)", lambda path: f"{self.dir}{path[0]}", text)
-
     def read(self, shipped: str) -> str:
         self.unread.discard(shipped)
-        return self.relocated((ROOT / shipped).read_text())
-
-    def install(self, shipped: str, name: str = "") -> Path:
-        path = self.etc / (name or Path(shipped).name)
-        path.parent.mkdir(exist_ok=True)
-        path.write_text(self.read(shipped))
-        return path
-
-    def run_file(self, name: str, shipped: str, *options: str) -> None:
-        self.run_ready(name, program_of(name), "run", f"--config={self.install(shipped)}", *options)
-
-    def run_ready(self, name: str, *command: str) -> None:
-        self.start(name, *command)
-        self.until(f"{name} is ready", lambda: re.search(r"(?m)^ready", self.log(name)))
+        return super().read(shipped)
 
 
 def open_routes(scheme: str, address: str, routes: list[str]) -> set[str]:
@@ -430,16 +365,6 @@ def address_of(field: str) -> str:
         else f"[{socket.inet_ntop(socket.AF_INET6, packed)}]"
     )
     return f"{text}:{int(port, 16)}"
-
-
-def blocks(key: str, objects: str) -> list[str]:
-    """The files of this name in the chart's ConfigMaps."""
-    found = re.findall(rf"(?m)^  {re.escape(key)}: \|\n((?:    .*\n)+)", objects)
-    return [textwrap.dedent(block) for block in found]
-
-
-def program_of(name: str) -> str:
-    return "verge-cloud" if "cloud" in name else "verge"
 
 
 def trusting() -> ssl.SSLContext:
