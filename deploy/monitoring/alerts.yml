@@ -206,7 +206,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A member has been away for half of mesh.forget_after, after which its messages are given up."
+          summary: "A member has been away for a week, or for half of mesh.forget_after, and messages wait for it."
 
       - alert: VergeCustodyGivenUp
         expr: max by (part) (increase(verge_custody_given_up_total[10m])) > 0
@@ -289,7 +289,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refused payloads that do not fit {{ $labels.validation }}."
 
-      # Half of the default uplink.backlog_bytes_max.
       - alert: VergeOutboxFilling
         expr: verge_outbox_bytes > 512 * 1024 * 1024
         for: 5m

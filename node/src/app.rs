@@ -284,6 +284,9 @@ impl Node {
             })
             .collect();
         let now = clock.now();
+        if config.mesh.is_on() && !mesh_restored.members.is_empty() {
+            shared.doubt_clock(now);
+        }
         let policy = Arc::new(access.policy());
         for shard in &mut shards {
             // Not by its mailbox, so that no client and no stored Will can come before it.
@@ -504,6 +507,7 @@ impl Node {
             inner,
             traces,
             dashboard: Dashboard::new(config.admin.access.map_tiles.clone()),
+            offline: <_>::default(),
         };
         let admin_addr = admin_server.addr();
         let admin = Arc::new(admin);
@@ -522,6 +526,8 @@ impl Node {
         threads.disk = Some(crate::disk::spawn(Arc::clone(&disk), alarm, admin_stopped.clone())?);
         threads.sys = Some(crate::sys::spawn(Arc::clone(&admin), every, sys_stopped)?);
         access_runtime.handle().spawn(admin::history::record(Arc::downgrade(&admin)));
+        access_runtime.handle().spawn(admin::shortage::watch_disk(Arc::downgrade(&admin)));
+        access_runtime.handle().spawn(admin::offline::watch(Arc::downgrade(&admin)));
         access_runtime.handle().spawn(admin::fleet::permits::maintain(Arc::downgrade(&admin)));
         threads.admin = Some(admin_server.serve(admin::routes(Arc::clone(&admin)), admin_stopped)?);
         threads.fleet = Some(fleet.spawn(admin, links)?);

@@ -104,6 +104,8 @@ pub struct Health {
     counts: [AtomicU64; Trouble::ALL.len()],
     recoveries: AtomicU64,
     left_out: AtomicU64,
+    /// How near the disk is to its reserve.
+    pub space: crate::space::Gauge,
 }
 
 impl Health {

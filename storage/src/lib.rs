@@ -36,6 +36,7 @@ pub mod promise;
 pub mod record;
 pub mod references;
 pub mod rows;
+pub mod space;
 pub mod store;
 
 pub use batch::{Batch, Op};

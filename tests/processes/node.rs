@@ -21,6 +21,7 @@ const SPARSE_METRICS: &[&str] = &[
     "verge_connections_closed_total",
     "verge_connections_refused_total",
     "verge_custody_messages",
+    "verge_ledger_dropped_debts_total",
     "verge_link_up",
     "verge_mesh_copies_whole",
     "verge_mesh_member_up",

@@ -172,6 +172,8 @@ pub enum ToHub {
     KeepAlive(KeepAliveMail),
     /// A frame for the webhooks of another node, which need not be linked.
     Webhooks(NodeKey, Vec<u8>),
+    /// The disk is short: these oldest messages for an absent node give way.
+    DropOldest(verge_mesh_proto::CustodySnapshot),
     /// A question of another thread.
     Inspect(Box<dyn FnOnce(&Hub) + Send>),
 }

@@ -1,7 +1,11 @@
 //! Keeps a step forward of this node's wall clock from expiring what the node has stored.
+//!
+//! A step while the node was stopped looks like time that has passed. So a member of a mesh *doubts* its clock after
+//! a start, and takes its lead over the first peers that it hears for such a step.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use verge_model::clock_skips::ClockSkips;
@@ -15,6 +19,12 @@ use verge_storage::{Batch, Family, Op, Store};
 
 use crate::extension::queue::QueueSettings;
 
+/// How long a node that hears no peer doubts its clock.
+const DOUBT_MAX: Duration = Duration::from_mins(5);
+
+/// A smaller lead may be the delay of a path.
+pub(crate) const LEAD_MIN: Duration = Duration::from_secs(30);
+
 /// What the wall clock has skipped.
 #[derive(Debug, Default)]
 pub(crate) struct OwnClock {
@@ -23,6 +33,16 @@ pub(crate) struct OwnClock {
     earlier: OnceLock<ClockSteps>,
     is_unstored: AtomicBool,
     node: OnceLock<NodeKey>,
+    doubted_since: OnceLock<Now>,
+    /// Set when peers have ended the doubt.
+    lead: OnceLock<Duration>,
+}
+
+impl crate::shared::NodeShared {
+    /// Lets nothing that is stored expire until a peer has told its time.
+    pub fn doubt_clock(&self, now: Now) {
+        self.own_clock.doubted_since.get_or_init(|| now);
+    }
 }
 
 impl OwnClock {
@@ -39,6 +59,29 @@ impl OwnClock {
         {
             self.is_unstored.store(true, Ordering::Relaxed);
         }
+    }
+
+    pub(crate) fn is_doubted(&self, now: Now) -> bool {
+        self.lead.get().is_none()
+            && self.doubted_since.get().is_some_and(|since| now.mono < since.mono + DOUBT_MAX)
+    }
+
+    /// Ends the doubt. The clock is ahead of its peers' by `lead`.
+    pub(crate) fn confirm(&self, lead: Duration, now: Now) {
+        let Some(started) = self.doubted_since.get() else { return };
+        // Steps since the start are known already.
+        let stepped = now.wall.since(started.wall).saturating_sub(now.mono.since(started.mono));
+        let lead = Some(lead.saturating_sub(stepped)).filter(|lead| *lead >= LEAD_MIN);
+        if let Some(lead) = lead {
+            self.steps.write().add_lead(started.wall, lead.as_millis() as u64);
+            self.is_unstored.store(true, Ordering::Relaxed);
+        }
+        self.lead.get_or_init(|| lead.unwrap_or_default());
+    }
+
+    /// By how much the clock was ahead at the start, once peers have shown that it was.
+    pub(crate) fn lead(&self) -> Option<Duration> {
+        self.lead.get().copied().filter(|lead| !lead.is_zero())
     }
 
     /// Stores a new step, and returns whether there was one.

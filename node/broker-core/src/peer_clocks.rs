@@ -69,6 +69,14 @@ impl PeerClocks {
         Duration::from_millis(if lead > OFFSET_WARNED { lead } else { 0 })
     }
 
+    /// By how much it is ahead of at least half of them: with one peer, nobody can tell which is right.
+    pub(crate) fn lead_over_half(&self) -> Duration {
+        let mut offsets =
+            Vec::from_iter(self.clocks.read().values().map(|clock| clock.offset).chain([0]));
+        offsets.sort_unstable();
+        Duration::from_millis(offsets[(offsets.len() - 1) / 2].min(0).unsigned_abs())
+    }
+
     /// A time of this node by the median clock, on which all nodes agree. `None` if it knows no other.
     pub(crate) fn common(&self, time: UnixMillis) -> Option<UnixMillis> {
         let offset = self.common_offset();

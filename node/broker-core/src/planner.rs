@@ -297,6 +297,10 @@ impl Planner {
         plan: &mut Plan,
     ) {
         for stream in rules.uplinks {
+            if self.shared.sql.stoppage.has_stream(*stream) && message.qos == QoS::AtMostOnce {
+                self.shared.counters.refused_storage(1);
+                continue;
+            }
             batch.append_outbox(*stream, &outbox_record(message, now));
             self.shared.counters.uplink_selected(1);
             plan.stored = true;

@@ -19,7 +19,7 @@ const FILE: &str = "id";
 pub(crate) enum LakeIdError {
     #[error("lake.dir: '{lake}' is not the lake that this process has written to: name that one, or delete {} to begin with this one", .own.display())]
     Other { lake: String, own: PathBuf },
-    #[error("{}: {1}", .0.display())]
+    #[error("{}: {}", .0.display(), .1)]
     Own(PathBuf, io::Error),
     #[error(transparent)]
     Lake(#[from] LakeError),

@@ -77,8 +77,8 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
         things: <_>::default(),
         files: crate::files::FilesSection::sized(large),
         session: SessionSection {
-            expiry_max: Text(SpanOrNever(Some(days(7)))),
-            v3_expiry: Text(SpanOrNever(Some(days(1)))),
+            expiry_max: Text(SpanOrNever(None)),
+            v3_expiry: Text(SpanOrNever(None)),
             park_after: secs(5),
             copies: 1,
             copies_promise: CopiesPromise::Available,
@@ -102,9 +102,8 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             publish_bytes_rate_max: 0,
         },
         queue: QueueSection {
-            // A back end may be away for ten minutes of 2,000 messages a second, of 1.5 KiB each.
-            messages_max: pick(10_000, 1_500_000),
-            bytes_max: pick(16 * MIB, 2_048 * MIB),
+            messages_max: 0,
+            bytes_max: 0,
             policy: Text(QueuePolicy::DropNewest),
             age_max: Text(SpanOrNever(None)),
             output_bytes_high: pick(MIB, 4 * MIB),
@@ -161,7 +160,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             crl: None,
             verify_relayed: false,
             wire_max: verge_mesh_proto::WIRE_VERSION,
-            forget_after: Text(SpanOrNever(Some(days(30)))),
+            forget_after: Text(SpanOrNever(None)),
             late_routes_age_max: secs(600),
             late_routes_bytes_max: pick(16 * MIB, 64 * MIB),
         },
@@ -188,7 +187,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
         sinks: Vec::new(),
         sources: Vec::new(),
         uplink: UplinkSection {
-            backlog_bytes_max: 1 << 30,
+            backlog_bytes_max: 0,
             shared_lake: false,
             select: Vec::new(),
             batch_rows_max: 4_096,
@@ -244,8 +243,4 @@ fn local_listener() -> ListenerUrl {
 
 fn secs(number: u64) -> Text<Span> {
     Text(Span(Duration::from_secs(number)))
-}
-
-fn days(number: u64) -> Duration {
-    Duration::from_secs(number * 24 * 3_600)
 }

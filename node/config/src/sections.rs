@@ -282,9 +282,9 @@ impl SessionSection {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct QueueSection {
-    /// Most messages owed to a session.
+    /// Most messages owed to a session; 0 is unlimited.
     pub messages_max: usize,
-    /// Most bytes owed to a session.
+    /// Most bytes owed to a session; 0 is unlimited.
     pub bytes_max: usize,
     /// What is done when a bound is reached.
     pub policy: Text<QueuePolicy>,

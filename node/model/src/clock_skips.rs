@@ -50,6 +50,12 @@ impl ClockSkips {
         }
     }
 
+    /// The clock has skipped this span before the process started.
+    pub(crate) fn add(&mut self, from: u64, to: u64) {
+        self.spans.drain(..self.spans.len().saturating_sub(SKIPS_MAX - 1));
+        self.spans.push((from, to));
+    }
+
     /// A deadline by the clock as it is now: as much time remains as before the steps.
     #[must_use]
     pub fn adjust(&self, deadline: UnixMillis) -> UnixMillis {

@@ -10,6 +10,9 @@ pub const API_LISTENER: &str = "api";
 /// The user property of CONNACK that a client may return in its next CONNECT.
 pub const TOKEN: &str = "verge-token";
 
+/// The User Property of a CONNACK that counts the messages which the session has lost since the last one.
+pub const DROPPED: &str = "verge-dropped";
+
 /// How clients' bytes travel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scheme {

@@ -100,7 +100,17 @@ impl Declared {
     #[must_use]
     pub fn percent_full(&self) -> u64 {
         let (messages, bytes) = self.fill.get();
-        (messages * 100 / self.spec.messages_max).max(bytes * 100 / self.spec.bytes_max)
+        self.spec
+            .count_bound()
+            .map_or(0, |max| messages * 100 / max)
+            .max(bytes * 100 / self.spec.bytes_max)
+    }
+
+    /// The number and the bytes of its messages and dead letters at this node.
+    #[must_use]
+    pub fn size(&self) -> (u64, u64) {
+        let ((messages, bytes), (letters, letter_bytes)) = (self.fill.get(), self.dead.get());
+        (messages + letters, bytes + letter_bytes)
     }
 
     /// Its dead letters at this node.

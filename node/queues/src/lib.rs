@@ -46,6 +46,7 @@ pub use self::frame::{Failure, Outcome};
 pub use self::node::{Queues, Received};
 pub use self::output::{Entry, Io, Output};
 pub use self::spec::{
-    GROUP_PREFIX, Overflow, QUEUES_MAX, SETTING_PREFIX, Spec, SpecError, check_name,
+    GROUP_PREFIX, Overflow, QUEUES_MAX, RETENTION_MS_MAX, SETTING_PREFIX, Spec, SpecError,
+    check_name,
 };
 pub use self::view::{Counts, DeadLetter, Status};

@@ -15,6 +15,11 @@ pub const QUEUES_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 64;
 const FILTER_BYTES_MAX: usize = 512;
 const DAY_MS: u64 = 86_400_000;
+/// The largest values that `742e8a18` accepts, which are also the defaults.
+const MESSAGES_MAX: u64 = 1_000_000;
+const BYTES_MAX: u64 = 1 << 40;
+/// The retention that stands for `never`.
+pub const RETENTION_MS_MAX: u64 = 3_650 * DAY_MS;
 
 /// What an operator declares. The bounds hold at each node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +30,9 @@ pub struct Spec {
     pub topic_filter: String,
     /// Most messages, and as many dead letters.
     pub messages_max: u64,
+    /// Whether the largest `messages_max` stands for no bound.
+    #[serde(default)]
+    is_uncounted: bool,
     /// Most bytes of each.
     pub bytes_max: u64,
     /// What happens at a bound.
@@ -87,10 +95,11 @@ impl Default for Spec {
     fn default() -> Self {
         Self {
             topic_filter: String::new(),
-            messages_max: 100_000,
-            bytes_max: 256 << 20,
+            messages_max: MESSAGES_MAX,
+            is_uncounted: true,
+            bytes_max: BYTES_MAX,
             policy: Overflow::Reject,
-            retention_ms: 7 * DAY_MS,
+            retention_ms: RETENTION_MS_MAX,
             attempts_max: 10,
             retry_delay_ms: 1_000,
             ack_timeout_ms: 300_000,
@@ -109,9 +118,9 @@ impl Spec {
         let within = |key, value, range: RangeInclusive<u64>, expected| {
             range.contains(&value).then_some(()).ok_or(SpecError::Range { key, expected })
         };
-        within("messages_max", self.messages_max, 1..=1_000_000, "1 to 1000000")?;
-        within("bytes_max", self.bytes_max, 1 << 10..=1 << 40, "1KiB to 1TiB")?;
-        within("retention", self.retention_ms, 1_000..=3_650 * DAY_MS, "1s to 3650d")?;
+        within("messages_max", self.messages_max, 1..=MESSAGES_MAX, "0 to 1000000")?;
+        within("bytes_max", self.bytes_max, 1 << 10..=BYTES_MAX, "1KiB to 1TiB")?;
+        within("retention", self.retention_ms, 1_000..=RETENTION_MS_MAX, "1s to 3650d, or never")?;
         within("attempts_max", self.attempts_max, 1..=1_000, "1 to 1000")?;
         within("retry_delay", self.retry_delay_ms, 0..=DAY_MS, "0s to 1d")?;
         within("ack_timeout", self.ack_timeout_ms, 1_000..=DAY_MS, "1s to 1d")?;
@@ -125,8 +134,20 @@ impl Spec {
         Ok(TopicFilter::parse(text)?)
     }
 
+    /// The bound on messages, if there is one.
+    #[must_use]
+    pub fn count_bound(&self) -> Option<u64> {
+        Some(self.messages_max).filter(|max| !(self.is_uncounted && *max == MESSAGES_MAX))
+    }
+
+    /// Sets it; 0 is none.
+    pub fn set_count_bound(&mut self, max: u64) {
+        (self.messages_max, self.is_uncounted) =
+            (if max == 0 { MESSAGES_MAX } else { max }, max == 0);
+    }
+
     pub(crate) fn is_exceeded_by(&self, (messages, bytes): (u64, u64)) -> bool {
-        messages > self.messages_max || bytes > self.bytes_max
+        self.count_bound().is_some_and(|max| messages > max) || bytes > self.bytes_max
     }
 }
 

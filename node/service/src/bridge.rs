@@ -29,8 +29,8 @@ pub use self::exchange::{Exchange, Receipt, Report};
 use self::mapping::Mapping;
 pub use self::mapping::MappingError;
 
-/// How long the other broker keeps messages for a bridge that subscribes.
-const SESSION_EXPIRY_SECS: u32 = 7 * 86_400;
+/// The other broker is asked to keep the messages for a bridge that subscribes without limit.
+const SESSION_EXPIRY_SECS: u32 = u32::MAX;
 
 /// Time for connecting, and for each acknowledgement.
 const TIMEOUT: Duration = Duration::from_secs(15);

@@ -231,7 +231,7 @@ pub(super) fn warnings(admin: &Admin) -> impl Iterator<Item = String> {
         )
     });
     let away = admin.shared.soon_forgotten().into_iter().take(PEERS_NAMED).map(|node| {
-        format!("decommission: {node} has been away for half of mesh.forget_after, after which its messages are given up")
+        format!("decommission: {node} has been away for long, and messages wait for it: `verge ctl forget-node` gives them up, as mesh.forget_after does if it is set")
     });
     let damage = admin.disk.damaged_logs().map(|_| {
         "storage: the write-ahead log was damaged; check the disk, then remove the folder `damaged` from the data directory".to_owned()

@@ -1,22 +1,60 @@
-//! Deletes a session, a subscription or a retained message.
+//! Deletes a session, a subscription, a retained message or the rows of an outbox.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use axum::extract::{Path, Query as UrlQuery, State};
-use axum::http::StatusCode;
-use serde::Deserialize;
-use utoipa::IntoParams;
-use verge_broker_core::internal::ToShard;
+use axum::http::{Method, StatusCode};
+use axum::{Extension, Json};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 use verge_broker_core::shard::api::{Answer, Command, Query, ShardIndex};
 use verge_model::ClientKey;
 use verge_mqtt_proto::{TopicFilter, TopicName};
+use verge_rules::Destination;
+use verge_service::admin::guard::Caller;
 use verge_service::admin::page::ApiError;
+use verge_service::admin::remote::Call;
 use verge_storage::StoreRows as _;
 
 use super::clients::RealmQuery;
-use super::mesh_wide::NodeQuery;
-use super::settings::{Changed, Outcome, invalid, removed};
+use super::ledger::mesh::Unanswered;
+use super::mesh_wide::{NodeQuery, ScopeQuery};
+use super::settings::{Changed, Outcome, invalid, removed, unavailable};
 use super::{Admin, Shared, find};
+use crate::mesh::view::MemberView;
+use crate::rules::Outbox;
+
+/// How long other nodes may take for a deletion of many.
+const MESH_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// The result of a deletion of many.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(super) struct Deleted {
+    /// How many were deleted, or in a dry run would be.
+    pub(super) count: u64,
+    /// The nodes that may have more.
+    unanswered: Vec<Unanswered>,
+}
+
+impl Deleted {
+    /// Has all other nodes delete `uri`, if the scope is the mesh.
+    pub(super) async fn at_other_nodes(
+        admin: &Admin,
+        caller: &Caller,
+        scope: ScopeQuery,
+        uri: String,
+    ) -> Result<Self, ApiError> {
+        if !scope.is_mesh() {
+            return Ok(Self::default());
+        }
+        caller.may_ask_peers()?;
+        let call = Call::new(&Method::DELETE, uri);
+        let (others, unanswered) =
+            admin.gather_from::<Self>(MemberView::is_broker, &call, MESH_TIMEOUT).await;
+        Ok(Self { count: others.iter().map(|(_, other)| other.count).sum(), unanswered })
+    }
+}
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -83,6 +121,29 @@ pub(super) async fn retained(
     run(&admin, what, ShardIndex(0), Command::RemoveRetained(topic)).await
 }
 
+/// Delete the rows that wait for a sink, webhook or bridge
+#[utoipa::path(delete, path = "/api/v1/outbox/{destination}", tag = "rules", operation_id = "delete_outbox",
+    params(("destination" = String, Path, description = "`sink:NAME`, `webhook:NAME` or `bridge:NAME`"), ScopeQuery, NodeQuery),
+    responses((status = OK, body = Deleted)))]
+pub(super) async fn outbox(
+    State(admin): Shared,
+    Extension(caller): Extension<Caller>,
+    Path(destination): Path<String>,
+    UrlQuery(scope): UrlQuery<ScopeQuery>,
+) -> Result<Json<Deleted>, ApiError> {
+    let to = Destination::parse(&destination).filter(|to| to.rule().is_none());
+    let to =
+        to.ok_or_else(|| invalid("destination: expected sink:NAME, webhook:NAME or bridge:NAME"))?;
+    let mut answer =
+        Deleted::at_other_nodes(&admin, &caller, scope, format!("/api/v1/outbox/{to}")).await?;
+    // Another name may have the same stream.
+    if admin.rules.backlogs().iter().any(|backlog| backlog.destination == to.to_string()) {
+        let outbox = Outbox { store: admin.store.clone(), writer: admin.writer.clone() };
+        answer.count += outbox.discard(&to).await.map_err(|cause| unavailable(&cause))?;
+    }
+    Ok(Json(answer))
+}
+
 /// The one session of this node that a name stands for, and its shard.
 async fn resolve(
     admin: &Admin,
@@ -102,9 +163,8 @@ async fn resolve(
     if keys.iter().any(|key| key.to_string() == name) {
         keys.retain(|key| key.to_string() == name);
     }
-    let count = u16::try_from(admin.mailboxes.shards.len()).expect("shards are counted in 16 bits");
     match keys.pop_first() {
-        Some(key) if keys.is_empty() => Ok((ShardIndex::of(&key, count), key)),
+        Some(key) if keys.is_empty() => Ok((admin.shard_of(&key), key)),
         Some(_) => Err(ApiError::new(
             StatusCode::CONFLICT,
             "several sessions have this name: give principal/ClientId, and the realm",
@@ -117,10 +177,7 @@ async fn resolve(
 }
 
 async fn run(admin: &Admin, what: String, shard: ShardIndex, command: Command) -> Changed {
-    let (answer, is_found) = tokio::sync::oneshot::channel();
-    let mail = ToShard::Command(command.into(), Box::new(|is_found| _ = answer.send(is_found)));
-    admin.mailboxes.shards[usize::from(shard.0)].send(mail);
-    match super::answer_of(is_found).await? {
+    match admin.command(shard, command).await? {
         false => Err(ApiError::new(StatusCode::NOT_FOUND, format!("there is no {what}"))),
         true => removed(what),
     }

@@ -56,6 +56,8 @@ impl Admin {
             .into_iter()
             .chain(unread)
             .chain(full)
+            .chain(super::shortage::warnings(self))
+            .chain(self.offline.warnings())
             .chain(self.shared.extensions.v2x.warnings.is_full().then(|| {
                 "v2x: warnings.stored_max is reached: new warnings are refused beyond a share for each realm".to_owned()
             }))

@@ -24,6 +24,7 @@ pub mod members;
 mod mesh_wide;
 mod messages;
 mod nearest;
+pub(crate) mod offline;
 pub mod openapi;
 mod overview;
 pub mod packet_trace;
@@ -32,6 +33,7 @@ pub(crate) mod rules;
 mod scrape;
 mod sessions;
 mod settings;
+pub(crate) mod shortage;
 mod sites;
 pub mod storage;
 mod terminals;
@@ -58,7 +60,7 @@ use tokio::sync::{oneshot, watch};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use verge_broker_core::internal::ToShard;
-use verge_broker_core::shard::api::{Answer, Mail, Query, ShardCounts};
+use verge_broker_core::shard::api::{Answer, Command, Mail, Query, ShardCounts, ShardIndex};
 use verge_broker_core::shared::NodeShared;
 use verge_service::access::settings::Settings;
 use verge_service::admin::guard::Guard;
@@ -129,6 +131,8 @@ pub struct Admin {
     pub traces: Arc<PacketTraces>,
     /// The dashboard's settings and cache.
     pub dashboard: Dashboard,
+    /// What is wrong with its offline sessions.
+    pub(crate) offline: offline::Findings,
 }
 
 type Shared = State<Arc<Admin>>;
@@ -173,13 +177,14 @@ fn api() -> Api {
         .routes(routes!(clients::clients))
         .routes(routes!(clients::kick))
         .routes(routes!(clients::keep_alive))
-        .routes(routes!(sessions::sessions))
+        .routes(routes!(sessions::sessions, offline::delete))
         .routes(routes!(sessions::subscriptions, deletions::subscription))
         .routes(routes!(find::session, deletions::session))
         .routes(routes!(handovers::handovers))
         .routes(routes!(packet_trace::start, packet_trace::packets, packet_trace::stop))
         .routes(routes!(topics::mesh_routes))
         .routes(routes!(topics::retained, deletions::retained))
+        .routes(routes!(deletions::outbox))
         .routes(routes!(extensions::delayed))
         .routes(routes!(extensions::topics, extensions::register))
         .routes(routes!(extensions::topic, extensions::deregister))
@@ -224,6 +229,22 @@ impl Admin {
         };
 
         tokio::time::timeout(ANSWER_TIMEOUT, all).await.ok().flatten().ok_or_else(busy)
+    }
+
+    /// The shard that has a client.
+    fn shard_of(&self, client: &verge_model::ClientKey) -> ShardIndex {
+        ShardIndex::of(
+            client,
+            u16::try_from(self.mailboxes.shards.len()).expect("shards are counted in 16 bits"),
+        )
+    }
+
+    /// Runs a command at a shard. False if there was nothing to change.
+    async fn command(&self, shard: ShardIndex, command: Command) -> Result<bool, ApiError> {
+        let (answer, is_found) = oneshot::channel();
+        let mail = ToShard::Command(command.into(), Box::new(|is_found| _ = answer.send(is_found)));
+        self.mailboxes.shards[usize::from(shard.0)].send(mail);
+        answer_of(is_found).await
     }
 
     /// Every shard's list of one kind, sorted, as a page.

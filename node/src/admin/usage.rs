@@ -129,6 +129,15 @@ pub(super) async fn usage(
         let (others, silent) =
             admin.gather::<MeshPage<RealmUsage>>(&Call::new(&Method::GET, path)).await;
         unanswered.extend(silent);
+        let members = admin.whole_mesh().await;
+        let stopped = members
+            .members()
+            .into_iter()
+            .filter(|member| member.state == "left" && member.is_broker());
+        unanswered.extend(stopped.map(|member| Unanswered {
+            node_id: member.node_id.clone(),
+            reason: "it has stopped".to_owned(),
+        }));
         for (_, other) in others {
             total = total.max(other.total);
             all.extend(other.items);

@@ -15,6 +15,8 @@ use verge_config::memory::Shares;
 use verge_config::sections::SteeringSection;
 use verge_config::text::Text;
 use verge_mesh_proto::MeshConfig;
+use verge_model::Role;
+use verge_mqtt_proto::session::OutboundLimits;
 use verge_mqtt_proto::{ConnectionConfig, DecodeLimits, QoS, TopicFilter};
 use verge_runtime::clock::wall;
 use verge_service::mesh::links::advertised;
@@ -67,8 +69,8 @@ pub(super) fn shard(
         session_expiry_secs_max: session.expiry_max.0.secs(),
         v3_session_expiry_secs: session.v3_expiry.0.secs(),
         park_after: session.park_after.0.0,
-        queue_messages_max: queue.messages_max,
-        queue_bytes_max: queue.bytes_max,
+        queue_messages_max: queue_size(config).messages_max,
+        queue_bytes_max: queue_size(config).bytes_max,
         output_bytes_high: queue.output_bytes_high,
         promise: config.storage.promise.0,
         qos_max: match session.qos_max {
@@ -99,11 +101,26 @@ pub(super) fn shard(
             steering: steering(&config.steering),
             unreachable: handover.unreachable,
             takeover_will: handover.will,
+            bounds_queue_messages: queue.messages_max > 0,
+            bounds_queue_bytes: queue.bytes_max > 0,
             late_window: LateWindow {
                 age_max: config.mesh.late_routes_age_max.0.0,
                 bytes_max: config.mesh.late_routes_bytes_max,
             },
         },
+    }
+}
+
+/// A queue's bound. Without one, the size that a node's buffers are made for.
+fn queue_size(config: &Config) -> OutboundLimits {
+    let (messages, bytes) = match config.node.role {
+        Role::Rsu => (10_000, 16 << 20),
+        Role::Regional | Role::Cloud => (1_500_000, 2 << 30),
+    };
+    let or = |set, usual| if set == 0 { usual } else { set };
+    OutboundLimits {
+        messages_max: or(config.queue.messages_max, messages),
+        bytes_max: or(config.queue.bytes_max, bytes),
     }
 }
 
@@ -118,7 +135,7 @@ fn steering(section: &SteeringSection) -> Option<SteeringTerms> {
 
 /// How much mail for a shard may wait.
 pub(super) fn shard_mail(config: &Config) -> usize {
-    (config.queue.messages_max / SHARD_MAIL_PART).clamp(1, SHARD_MAIL_MAX)
+    (queue_size(config).messages_max / SHARD_MAIL_PART).clamp(1, SHARD_MAIL_MAX)
 }
 
 /// How many retained messages are kept.

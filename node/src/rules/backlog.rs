@@ -44,7 +44,7 @@ pub struct Backlog {
     pub rows: u64,
     /// Their bytes, as they are stored.
     pub bytes: u64,
-    /// Rows and dead letters that were dropped at their bounds.
+    /// Rows that were dropped at `uplink.backlog_bytes_max`.
     pub dropped: u64,
     /// Rows of a webhook or bridge that became dead letters.
     pub rejected: u64,
@@ -68,6 +68,14 @@ pub(super) struct Backlogs {
 }
 
 impl Outbox {
+    /// Deletes all rows for a destination, and returns how many there were.
+    pub(crate) async fn discard(&self, to: &Destination) -> Result<u64, String> {
+        let (log, mut batch) = (LogKey::Outbox { stream: to.stream() }, Batch::new());
+        let bounds = self.store.log_bounds(log).map_err(|error| error.to_string())?;
+        batch.trim(log, bounds.next - 1);
+        self.commit(batch).await.map(|()| bounds.len())
+    }
+
     pub(super) async fn commit(&self, batch: Batch) -> Result<(), String> {
         let (done, outcome) = oneshot::channel();
         let completion = Box::new(move |result| drop(done.send(result)));
@@ -79,9 +87,10 @@ impl Outbox {
 }
 
 impl Backlogs {
+    /// A `bytes_max` of 0 is no bound.
     pub(super) fn new(bytes_max: u64) -> Self {
         Self {
-            bytes_max,
+            bytes_max: if bytes_max == 0 { u64::MAX } else { bytes_max },
             all: Arc::default(),
             tallies: Arc::default(),
             stalls: Arc::default(),

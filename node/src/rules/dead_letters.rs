@@ -15,10 +15,6 @@ use verge_storage::{Batch, Family, KeyRange, LogKey, Op, Store, StoreError};
 /// the length of the reason, the reason, and the row of the outbox.
 const PREFIX: &[u8] = meta::DEAD_LETTERS.prefix;
 
-/// Most letters of one destination, and their bytes. Beyond either the oldest are dropped.
-const LETTERS_MAX: usize = 100_000;
-const BYTES_MAX: usize = 64 << 20;
-
 const REASON_CHARS_MAX: usize = 256;
 
 /// The numbers and sizes of the letters in the store. A change is noted here when its batch is made.
@@ -53,26 +49,20 @@ impl DeadLetters {
         Ok(())
     }
 
-    /// Adds a letter to `batch`. Returns how many older ones that drops.
-    pub(super) fn add(
-        &self,
-        (to, seq): (&Destination, u64),
-        letter: &Letter,
-        batch: &mut Batch,
-    ) -> u64 {
+    /// Adds a letter to `batch`.
+    pub(super) fn add(&self, (to, seq): (&Destination, u64), letter: &Letter, batch: &mut Batch) {
         let reason: String = letter.reason.chars().take(REASON_CHARS_MAX).collect();
         let value = [&(reason.len() as u16).to_be_bytes(), reason.as_bytes(), &letter.row].concat();
-        let mut all = self.0.lock();
-        let (letters, mut dropped) = (all.entry(to.clone()).or_default(), 0);
-        letters.insert(seq, value.len());
+        self.0.lock().entry(to.clone()).or_default().insert(seq, value.len());
         batch.push(Op::Put { family: Family::Meta, key: key_of(to, seq), value: value.into() });
-        while (letters.sizes.len() > LETTERS_MAX || letters.bytes > BYTES_MAX)
-            && let Some(oldest) = letters.sizes.keys().next().copied()
-        {
-            letters.remove((to, oldest), batch);
-            dropped += 1;
-        }
-        dropped
+    }
+
+    /// Each destination's stream, with the number and the bytes of its letters.
+    pub(crate) fn sizes(&self) -> Vec<(u16, u64, u64)> {
+        let size = |(to, letters): (&Destination, &Letters)| {
+            (to.stream(), letters.sizes.len() as u64, letters.bytes as u64)
+        };
+        self.0.lock().iter().map(size).collect()
     }
 
     /// Adds the failed input of a rule, whose number is its time unless that is taken.
@@ -189,11 +179,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_are_bounded_survive_a_start_and_are_replayed_once() {
+    fn letters_survive_a_start_and_are_replayed_once() {
         let (store, letters) = (MemoryStore::new(&"n".parse().unwrap(), 1), DeadLetters::default());
         let (to, mut batch) = (Destination::parse("webhook:w").unwrap(), Batch::new());
-        let letter = Letter { reason: "ä".repeat(999), row: vec![7; BYTES_MAX / 3].into() };
-        assert_eq!([1, 2, 3].map(|seq| letters.add((&to, seq), &letter, &mut batch)), [0, 0, 1]);
+        let letter = Letter { reason: "ä".repeat(999), row: vec![7; 9].into() };
+        (2..=3).for_each(|seq| letters.add((&to, seq), &letter, &mut batch));
         store.commit(&[std::mem::take(&mut batch)], false).unwrap();
 
         let letters = DeadLetters::default();

@@ -148,19 +148,16 @@ impl Reader {
             return Ok(());
         }
         let (mut batch, to) = (Batch::new(), &self.destination);
-        let add = |(seq, letter): &(u64, Letter)| {
-            self.backlogs.dead_letters.add((to, *seq), letter, &mut batch)
-        };
-        let dropped: u64 = self.letters.iter().map(add).sum();
+        for (seq, letter) in &self.letters {
+            self.backlogs.dead_letters.add((to, *seq), letter, &mut batch);
+        }
         batch.trim(self.log(), upto);
         self.outbox.commit(batch).await?;
         let rows = self.letters.len() as u64;
         if let Some((_, Letter { reason, .. })) = self.letters.first() {
             tracing::warn!(%to, rows, reason, "rows became dead letters");
         }
-        self.backlogs.change(to.stream(), |it| {
-            (it.rejected, it.dropped) = (it.rejected + rows, it.dropped + dropped)
-        });
+        self.backlogs.change(to.stream(), |backlog| backlog.rejected += rows);
         self.settled = upto;
         self.letters.clear();
         Ok(())

@@ -35,6 +35,9 @@ use self::packing::{Job, Packing, Wanted};
 use self::read::{Request, Strip};
 use self::stream::Stream;
 
+/// Bytes of sent rows that are kept for a sink without `uplink.backlog_bytes_max`.
+const SENT_BYTES_MAX: u64 = 1 << 30;
+
 /// Finished reads that wait for the mesh thread. Further ones wait on their own threads.
 const READS_MAX: usize = 64;
 
@@ -129,7 +132,8 @@ impl Uplink {
 
     /// Keeps the rows of sinks for this time after they were sent.
     pub(crate) fn keep_sent(&mut self, age: Duration) {
-        self.copies.limits = Limits { age, bytes: self.section.backlog_bytes_max as u64 };
+        let bound = Some(self.section.backlog_bytes_max as u64).filter(|bytes| *bytes > 0);
+        self.copies.limits = Limits { age, bytes: bound.unwrap_or(SENT_BYTES_MAX) };
     }
 
     /// Sends the rows of sinks with the order that the node's clock should have given them.
@@ -137,7 +141,7 @@ impl Uplink {
         self.shared = Some(shared);
     }
 
-    /// The disk is full.
+    /// The disk is short.
     pub(crate) fn drop_sent(&mut self, now: Now) {
         self.copies.clear(now);
     }

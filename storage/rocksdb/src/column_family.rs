@@ -1,8 +1,8 @@
 //! The on-disk settings of each column family.
 
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompactionStyle,
-    DBCompressionType, LruCacheOptions, Options,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
+    LruCacheOptions, Options,
 };
 use verge_storage::Family;
 use verge_storage::internal::meta;
@@ -29,10 +29,8 @@ const CACHE_SHARD_BITS: i32 = 0;
 /// RocksDB's own choice of 4 KB takes when they are compressed, and fewer to look for.
 const QUEUE_BLOCK_BYTES: usize = 16 * 1024;
 
-/// Files of a family of queues before they are made one. What is drained by then is never copied, so a
-/// queue that comes and goes is written half as often as with RocksDB's own choice of 4; a read looks
-/// into as many. Deletions count as what they delete, so that a queue that was drained leaves the disk
-/// when about as much was deleted as is there.
+/// Flushes of a family of queues before they are compacted. What is drained by then is never copied, so a queue
+/// that comes and goes is written half as often as with RocksDB's own choice of 4; a read looks into as many.
 const QUEUE_FILES: i32 = 8;
 
 /// The part of the memory for writing that a family has of which little is written.
@@ -77,7 +75,9 @@ pub(crate) fn of(family: Family, cache: &Cache, config: &Config) -> Options {
     }
     let mut options = options(&table, config, memtable_part(family));
     if is_short_lived(family) {
-        options.set_compaction_style(DBCompactionStyle::Universal);
+        options.set_max_compaction_bytes(compaction_bytes_max(config));
+        options.set_max_bytes_for_level_base(compaction_bytes_max(config) / 2);
+        options.set_target_file_size_base(compaction_bytes_max(config) / 16);
         options.set_level_zero_file_num_compaction_trigger(QUEUE_FILES);
     }
     if family == Family::Queue {
@@ -87,6 +87,12 @@ pub(crate) fn of(family: Family, cache: &Cache, config: &Config) -> Options {
         references::count_in(&mut options);
     }
     options
+}
+
+/// About the most that one compaction of a family of queues reads, and so the free space that it needs. Universal
+/// compaction would need as much as the whole backlog.
+pub(crate) fn compaction_bytes_max(config: &Config) -> u64 {
+    config.memtables_bytes_max as u64 * QUEUE_FILES as u64
 }
 
 /// The memory for writing is divided by this for one family's memtable. Together they may have more

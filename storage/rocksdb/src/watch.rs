@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 use std::thread;
 
 use rocksdb::DB;
-use rocksdb::properties::{ESTIMATE_NUM_KEYS, TOTAL_SST_FILES_SIZE};
+use rocksdb::properties::{ESTIMATE_NUM_KEYS, NUM_RUNNING_COMPACTIONS, TOTAL_SST_FILES_SIZE};
 use rocksdb::statistics::Ticker;
+use verge_storage::space::Measure;
 use verge_storage::{Family, Health, StoreError, Trouble};
 
 use crate::open::family;
@@ -86,6 +87,7 @@ impl RocksStore {
         }
         self.look_at_room(free);
         self.room.take(&self.opening.config, free);
+        self.health.space.reclaim(|| self.compact_queues());
         let scarce = free < self.opening.config.reserve_bytes;
         if scarce || self.queue_files() > free / FREE_PART {
             self.make_room(if scarce { ROOM_PART } else { 1 });
@@ -100,6 +102,7 @@ impl RocksStore {
             || self.writes.is_under_way()
             || self.health.is_refusing()
             || self.health.is_unread()
+            || self.health.space.is_reclaiming()
     }
 
     fn review_watermark(&self) {
@@ -117,6 +120,16 @@ impl RocksStore {
     /// Refuses or accepts by what is free.
     fn look_at_room(&self, free: u64) {
         let reserve = self.opening.config.reserve_bytes;
+        let is_compacting =
+            self.db().is_ok_and(|db| number(&db, Family::Queue, NUM_RUNNING_COMPACTIONS) > 0);
+        let needed =
+            || self.queue_files().min(column_family::compaction_bytes_max(&self.opening.config));
+        let compaction_bytes = (!is_compacting).then(needed);
+        self.health.space.note(Measure {
+            free_bytes: free,
+            reserve_bytes: reserve,
+            compaction_bytes,
+        });
         if free < reserve {
             if self.health.trouble() != Some(Trouble::Write) && self.health.refuse(Trouble::Reserve)
             {
@@ -139,11 +152,16 @@ impl RocksStore {
     /// Gives the disk back what deleted rows take, once they are this part of those left: a row that is
     /// deleted lies in its file until that is compacted.
     fn make_room(&self, part: u64) {
-        let Ok(db) = self.db() else { return };
-        let rows: u64 = short_lived().map(|of| number(&db, of, ESTIMATE_NUM_KEYS)).sum();
-        if self.deleted.load(Ordering::Relaxed) < (rows / part).max(ROOM_ROWS_LEAST) {
-            return;
+        let rows: u64 = self
+            .db()
+            .map_or(0, |db| short_lived().map(|of| number(&db, of, ESTIMATE_NUM_KEYS)).sum());
+        if self.deleted.load(Ordering::Relaxed) >= (rows / part).max(ROOM_ROWS_LEAST) {
+            self.compact_queues();
         }
+    }
+
+    fn compact_queues(&self) {
+        let Ok(db) = self.db() else { return };
         self.deleted.store(0, Ordering::Relaxed);
         let db: &DB = &db;
         thread::scope(|scope| {

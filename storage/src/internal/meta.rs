@@ -92,7 +92,15 @@ pub const SENT_COMMANDS: Rows = Rows { prefix: b"sent-commands/", is_data: false
 /// Which of a filter's messages a session wants.
 pub const SELECTIONS: Rows = Rows { prefix: b"selection/", is_data: false };
 
-const ALL: [Rows; 32] = [
+/// How many messages a session has lost since its last CONNACK.
+pub const DROPPED: Rows = Rows { prefix: b"dropped/", is_data: false };
+
+/// The positions in long offline queues that memory has no room for. They are of use in one incarnation.
+pub const QUEUE_POSITIONS: Rows = Rows { prefix: b"queue-positions/", is_data: false };
+
+const ALL: [Rows; 34] = [
+    DROPPED,
+    QUEUE_POSITIONS,
     SELECTIONS,
     SENT_COMMANDS,
     SENT_ROWS,

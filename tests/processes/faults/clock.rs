@@ -86,3 +86,28 @@ fn a_session_outlives_a_clock_that_jumps_back_and_its_messages_expire_by_the_clo
         node.get("/api/v1/ledger")["balance"] == 0
     });
 }
+
+#[test]
+fn old_sessions_stay_until_the_operator_deletes_them() {
+    let site = Site::new();
+    let (node, faults) = Faults::node(&site, "old");
+    let mut node = node.started();
+    let mut cars = ["returns", "scrapped", "recent"].map(Client::v4);
+    let park = |car: &mut Client, node: &crate::node::Node| {
+        let is_present = car.connect(node.mqtt);
+        car.disconnect();
+        is_present
+    };
+    cars[..2].iter_mut().for_each(|car| assert!(!park(car, &node)));
+    node.terminate();
+    faults.clock(40 * 24 * HOURS);
+    node.start();
+    until("the alarm is raised", || {
+        node.ctl(["alarms"]).contains("2 have been offline for 30 days")
+    });
+    assert_eq!([park(&mut cars[0], &node), park(&mut cars[2], &node)], [true, false]);
+    assert!(node.ctl(["delete", "sessions", "--offline-for", "30d", "--dry-run"]).contains('1'));
+    assert!(node.ctl(["delete", "sessions", "--offline-for", "30d"]).contains('1'));
+    assert!(!node.ctl(["alarms"]).contains("offline"));
+    assert_eq!(cars.map(|mut car| park(&mut car, &node)), [true, false, true]);
+}

@@ -163,3 +163,24 @@ fn a_session_that_left_in_1970_outlasts_the_correction_and_a_restart() {
         assert!(vehicle.connect(node.mqtt), "{restarts_first}");
     }
 }
+
+#[test]
+fn a_unit_that_boots_with_its_clock_ahead_expires_nothing_by_it() {
+    let site = Site::new();
+    let (mut region, mut rsu, faults) = pair(&site);
+    let (mut car, mut writer) = (client("car", &rsu), client("writer", &rsu));
+    car.subscribe("command", QoS::AtLeastOnce);
+    car.disconnect();
+    writer.publish_expiring("command", "update", 600);
+    writer.settle();
+    rsu.kill();
+    region.kill();
+    faults.clock(2 * 3_600);
+    rsu.start();
+    pause(millis(1_500));
+    region.start();
+    until("the unit knows the other clock", || offset_seconds(&rsu).is_some());
+    pause(millis(7_000));
+    assert!(car.connect(rsu.mqtt));
+    assert_eq!(car.next().text(), "update");
+}

@@ -12,6 +12,7 @@ mod mesh_clocks;
 mod overload;
 mod power;
 pub(crate) mod shim;
+mod shortage;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -47,8 +48,12 @@ impl Publisher {
         self.next += 1;
         let text: String = (number..number + 1).map(|number| format!("{number:08}:")).collect();
         // Text that does not compress well.
-        let filler = (0..self.payload_bytes).map(|_| char::from(self.rng.random_range(33..127_u8)));
-        let payload = text + &filler.collect::<String>();
+        let mut filler = vec![0_u8; self.payload_bytes];
+        self.rng.fill(&mut filler[..]);
+        for byte in &mut filler {
+            *byte = 33 + *byte % 94;
+        }
+        let payload = text + str::from_utf8(&filler).expect("it is ASCII");
         self.client.publish(&format!("faults/{}", self.qos.bits()), &payload, self.qos);
         let deadline = now() + SOON;
         while self.client.unacknowledged() > 0 {

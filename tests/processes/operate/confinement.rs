@@ -476,3 +476,24 @@ fn a_connection_that_a_vehicle_has_lost_keeps_it_out_of_a_far_unit_only_for_seco
     assert!(parked.is_connected() && user("8").try_connect(far.mqtt).is_err());
     assert_eq!(desk.metric(VIOLATIONS, "claim"), 0);
 }
+
+#[test]
+fn a_unit_that_is_short_of_leases_gives_its_oldest_sessions_to_a_regional_node() {
+    let site = Site::new();
+    let desk = secured_desk(&site);
+    desk.ctl(["confinement", "set", "--leases-max", "3"]);
+    let unit = started(&desk, unit_at(&site, &desk, "unit", MUNICH));
+    let mut cars = ["7", "8", "9"].map(user);
+    for car in &mut cars {
+        car.connect_patiently(unit.mqtt);
+        let topic = format!("car/{}/cmd", car.id());
+        car.subscribe(&topic, AtLeastOnce);
+        car.disconnect();
+    }
+    until("a session has moved", || !desk.list("sessions").is_empty());
+    assert_eq!(
+        Vec::from_iter(desk.list("sessions").iter().map(|session| session["client"].clone())),
+        ["7/7"]
+    );
+    assert!(cars[0].connect(desk.mqtt));
+}

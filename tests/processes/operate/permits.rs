@@ -121,11 +121,13 @@ fn a_rule_that_changes_under_traffic_loses_no_output_at_a_unit() {
 #[test]
 fn a_job_that_ends_at_a_unit_raises_its_event() {
     let site = Site::new();
-    let desk = secured_desk(&site);
+    let mut desk = secured_desk(&site);
+    desk.terminate();
+    let desk = desk.with(["things.backends=office"]).started();
     let unit = started(&desk, unit_at(&site, &desk, "honest", MUNICH));
     let (mut office, mut car) = (user("office"), user("7"));
     office.connect(desk.mqtt);
-    office.subscribe("$aws/events/jobExecution/#", AtLeastOnce);
+    assert!(!office.subscribe("$aws/events/jobExecution/#", AtLeastOnce).is_error());
     car.connect(unit.mqtt);
     car.subscribe("$aws/things/7/jobs/notify-next", AtLeastOnce);
     desk.ctl(["jobs", "add", "wipers", "--things", "7", "--document", "{}"]);

@@ -172,6 +172,9 @@ fn a_backlog_drops_its_oldest_rows_at_its_bound_and_counts_them() {
         of("verge_outbox_rows") + of("verge_outbox_dropped_rows_total") == 300
     });
     assert!((80..100).contains(&of("verge_outbox_rows")) && of("verge_outbox_bytes") <= 100_000);
+    let rows = of("verge_outbox_rows").to_string();
+    assert!(node.ctl(["delete", "outbox", "sink:away"]).contains(&rows));
+    until("no row waits", || of("verge_outbox_rows") == 0);
 }
 
 #[test]

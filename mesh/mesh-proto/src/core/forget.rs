@@ -25,6 +25,13 @@ impl MeshCore {
         true
     }
 
+    /// Drops these oldest messages of a log, unless its node is linked. Returns how many.
+    pub fn drop_oldest(&mut self, log: crate::CustodySnapshot) -> u64 {
+        let count = self.senders.drop_oldest(log, &mut self.fx);
+        self.settle();
+        count
+    }
+
     /// Forgets members that have been away for too long, and route operations that all others have.
     pub(super) fn collect_garbage(&mut self, now: Millis) {
         for node in self.membership.overdue(now) {
@@ -37,7 +44,7 @@ impl MeshCore {
         self.regions.logs().for_each(OwnRoutes::truncate);
     }
 
-    /// Members that have been away for half of `mesh.forget_after`.
+    /// Members that have been away for half of `mesh.forget_after`, or for a week if that is `never`.
     #[doc(hidden)]
     #[must_use]
     pub fn soon_forgotten(&mut self, now: Millis) -> Vec<NodeId> {

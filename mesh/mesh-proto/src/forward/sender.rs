@@ -342,6 +342,16 @@ impl Senders {
         self.oversized
     }
 
+    /// Drops the oldest rows for a peer that has no link, and returns how many.
+    pub(crate) fn drop_oldest(&mut self, log: CustodySnapshot, fx: &mut Effects) -> u64 {
+        let CustodySnapshot { peer, class, acked, messages } = log;
+        let window = self.windows.get_mut(&(peer, class));
+        let Some(window) = window.filter(|window| window.flow.is_none()) else { return 0 };
+        let before = window.acked;
+        window.acknowledge(peer, class, window.last.min(acked + messages), fx);
+        window.acked - before
+    }
+
     pub(crate) fn forget(&mut self, peer: NodeKey, fx: &mut Effects) {
         for class in Class::LOGS {
             // The store goes on counting: if the peer comes back, its log does not begin anew.
@@ -494,6 +504,17 @@ mod tests {
         senders.resume(PEER);
         senders.push(1, |_, _, _| Passage::Send, &mut fx);
         assert_eq!(transcript(&mut senders, &mut fx), ["send 3", "send 4"]);
+    }
+
+    #[test]
+    fn only_a_peer_without_a_link_loses_its_oldest_rows() {
+        let (mut senders, mut fx) = linked();
+        senders.restore(holding(9));
+        let oldest = |acked| CustodySnapshot { peer: PEER, class: CLASS, acked, messages: 4 };
+        assert_eq!(senders.drop_oldest(oldest(0), &mut fx), 4);
+        assert!(senders.peer_up(PEER, CLASS, &took(1), &mut fx));
+        assert_eq!(senders.drop_oldest(oldest(4), &mut fx), 0);
+        assert_eq!(transcript(&mut senders, &mut fx), ["read 5", "trim"]);
     }
 
     #[test]

@@ -11,6 +11,9 @@ use verge_model::{Millis, NodeId, Role};
 
 use super::{Member, MemberState, Membership};
 
+/// When a member is named that is never forgotten.
+const LONG_ABSENCE: Duration = Duration::from_hours(7 * 24);
+
 /// What a node needs to know who is overdue.
 #[derive(Debug)]
 pub(super) struct Patience {
@@ -32,9 +35,9 @@ impl Membership {
         self.patience.length.map(|length| self.away_for(length, now)).unwrap_or_default()
     }
 
-    /// Who has used up half of that time.
+    /// Who has used up half of that time, or has been away for long.
     pub(crate) fn soon_overdue(&mut self, now: Millis) -> Vec<NodeId> {
-        self.patience.length.map(|length| self.away_for(length / 2, now)).unwrap_or_default()
+        self.away_for(self.patience.length.map_or(LONG_ABSENCE, |length| length / 2), now)
     }
 
     fn away_for(&mut self, length: Duration, now: Millis) -> Vec<NodeId> {

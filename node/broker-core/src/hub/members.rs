@@ -1,9 +1,10 @@
 //! The view of other nodes that a node's threads share.
 
-use verge_mesh_proto::{Addresses, LinkKind, NodeInfo, Service};
+use verge_mesh_proto::{Addresses, CustodySnapshot, LinkKind, NodeInfo, Service};
 use verge_model::{NodeKey, Now, Point, Role};
 
 use super::{Hub, HubOutput};
+use crate::ledger::{DropReason, Opened, Settled};
 use crate::places::Place;
 use crate::shard::api::Mail;
 use crate::shared::NodeShared;
@@ -80,7 +81,10 @@ impl Hub {
                 ),
             }
         }
-        let NodeShared { sql, peer_clocks, .. } = &*self.shared;
+        let NodeShared { sql, peer_clocks, own_clock, .. } = &*self.shared;
+        if is_read && own_clock.is_doubted(now) {
+            own_clock.confirm(peer_clocks.lead_over_half(), now);
+        }
         let offset =
             is_read.then(|| peer_clocks.offset_for_rows(self.core.own().role == Role::Rsu));
         sql.clock.observe(offset, now, || self.shared.next_message_id().seq);
@@ -152,6 +156,19 @@ impl Hub {
             lending.routes.retain_heads(|node| self.core.is_leaf(node));
         }
     }
+}
+
+/// The ledger counts them, and so raises their event.
+pub(super) fn drop_oldest(hub: &mut Hub, log: CustodySnapshot) {
+    let messages = hub.core.drop_oldest(log);
+    let peer = hub.core.info(log.peer).map(|info| info.node_id.as_str());
+    tracing::warn!(
+        peer,
+        messages,
+        "the disk is short; the oldest messages for an absent node were dropped"
+    );
+    hub.shared.ledger.open(Opened::Accepted, log.class, messages);
+    hub.shared.ledger.settle(Settled::Dropped(DropReason::Displaced), log.class, messages);
 }
 
 fn place_of(info: &NodeInfo) -> Place {

@@ -87,6 +87,13 @@ impl NodeShared {
         self.leaves.is_leaf() && self.grants.confines(self.node)
     }
 
+    /// The most clients that this node may have, if it needs leases for them.
+    #[must_use]
+    pub fn leases_max(&self) -> Option<u64> {
+        (self.is_confined() && self.grants.enforces_leases())
+            .then(|| self.grants.confinement().leases_max.into())
+    }
+
     /// A unit has a session or a log segment of a client.
     #[inline]
     pub(crate) fn hold_session(&self, session: SessionNo, client: &ClientKey) {

@@ -54,6 +54,10 @@ impl Collector {
             return shared.counters.refused_storage(queues.len());
         }
         for queue in queues {
+            if message.qos == QoS::AtMostOnce && shared.sql.stoppage.has_work_queue(&queue.name) {
+                shared.counters.refused_storage(1);
+                continue;
+            }
             let record = (&message_to_record(message), message.queue_bytes());
             // It was not refused, so a queue that rejects must keep it.
             let place = (shared.next_queue_seq(), message.qos != QoS::AtMostOnce);

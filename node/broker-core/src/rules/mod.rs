@@ -12,6 +12,7 @@
 //! | `row_clock` | the number that orders them |
 //! | `run` | evaluates rules and plans their effects |
 
+pub mod full;
 pub(crate) mod input;
 mod marking;
 pub(crate) mod order;
@@ -48,6 +49,8 @@ pub struct Engine {
     pub(crate) clock: row_clock::RowClock,
     /// Without it, the input of a rule that fails is only counted.
     pub keep_letter: Keeper,
+    /// The outboxes and work queues that are full.
+    pub stoppage: full::Stoppage,
 }
 
 /// Where the dead letters of rules go, once the node has said so.

@@ -64,6 +64,8 @@ pub(crate) struct Run<'a> {
     chained_effects: usize,
     /// Read once, so that it holds for all outputs of a call or for none.
     is_disk_full: bool,
+    /// Whether the input is a message at QoS 0, which cannot be refused and so gives a full outbox no row.
+    is_unacknowledged: bool,
     /// The trace of the input, which its rows and republished messages keep.
     trace: Option<TraceParent>,
     /// The radio that has received the input, with its payload. An unchanged copy says so too.
@@ -112,6 +114,7 @@ impl<'a> Run<'a> {
             author: String::new(),
             chained_effects: 0,
             is_disk_full: shared.storage.is_refusing(),
+            is_unacknowledged: false,
             trace: None,
             heard: None,
             rows: Marking::default(),
@@ -134,6 +137,8 @@ impl<'a> Run<'a> {
         }
         if self.chain.is_empty() {
             self.rows = Marking::of(Some(Arc::clone(&message.publisher)));
+            self.is_unacknowledged =
+                message.qos == verge_mqtt_proto::QoS::AtMostOnce && sender.is_some();
             self.heard =
                 property(message, RADIO_PROPERTY).map(|it| (it.into(), message.payload.clone()));
         }
@@ -337,6 +342,8 @@ impl<'a> Run<'a> {
         if let Some(keep) = self.shared.sql.keep_letter.0.get()
             && let Ok(to) = Destination::new(Destination::RULE, id)
             && !self.is_disk_full
+            && !self.shared.sql.stoppage.has_stream(to.stream())
+            && !(self.is_unacknowledged && self.shared.sql.stoppage.is_any())
             && rule.takes_letter(published_at.0)
         {
             let (topic, payload) =
@@ -401,6 +408,11 @@ impl<'a> Run<'a> {
             Effect::Append(to, _) if self.source.as_ref() == Some(&to) => {}
             Effect::Append(..) if self.is_disk_full => {
                 return Err("the disk is full".to_owned());
+            }
+            Effect::Append(to, _)
+                if self.is_unacknowledged && self.shared.sql.stoppage.has_stream(to.stream()) =>
+            {
+                return Err(format!("the outbox for {to} is full"));
             }
             Effect::Append(to, payload) => {
                 let (id, topic) = (self.shared.next_message_id(), Arc::clone(to.text()));

@@ -14,6 +14,7 @@ use crate::shard::admin_filter::{ClientFilter, by_name};
 use crate::shard::api::ConnId;
 use crate::shard::handover::drain::DrainView;
 use crate::shard::handover::history::HandoverView;
+use crate::shard::queue::give_way::{self, BacklogView};
 use crate::shard::session::Ownership;
 use crate::shard::{Conn, Shard};
 
@@ -46,6 +47,8 @@ pub enum Query {
     SubscriptionsOf(Box<ClientFilter>),
     /// Up to so many connections whose clients have reported a position, and how many have.
     Positioned(usize),
+    /// The queues that can give way.
+    Backlogs,
 }
 
 /// A shard's answer.
@@ -71,6 +74,8 @@ pub enum Answer {
     Drain(DrainView),
     /// To [`Query::ClientsOf`] and [`Query::Positioned`]: some connections, and the number of all.
     SomeClients(Vec<ClientView>, usize),
+    /// To [`Query::Backlogs`].
+    Backlogs(BacklogView),
 }
 
 /// A connection, for the administrator.
@@ -207,6 +212,7 @@ impl Shard {
                 held: self.held().total(),
             }),
             Query::Handovers => Answer::Handovers(self.handover_views(now)),
+            Query::Backlogs => Answer::Backlogs(give_way::view(self, now)),
             Query::Held => Answer::Held(self.held()),
             Query::Drain => Answer::Drain(self.drain_view()),
             Query::Holders(top) => Answer::Holders(self.holders(*top)),

@@ -1,6 +1,8 @@
 //! The operator's commands that change a shard: its limits, and deletions.
 
-use verge_model::{ClientKey, Now};
+use std::time::Duration;
+
+use verge_model::{ClientKey, NodeKey, Now};
 use verge_mqtt_proto::session::StreamTag;
 use verge_mqtt_proto::{ReasonCode, TopicFilter, TopicName};
 
@@ -8,7 +10,9 @@ use crate::admission::Origin;
 use crate::ledger::{DropReason, Settled};
 use crate::shard::Shard;
 use crate::shard::access::publish_limits::Meter;
-use crate::shard::api::{NodeMessage, ShardConfig};
+use crate::shard::api::{NodeMessage, SessionNo, ShardConfig};
+use crate::shard::handover::leases::offer_to_server;
+use crate::shard::queue::give_way;
 
 /// A change.
 #[derive(Debug)]
@@ -18,6 +22,12 @@ pub enum Command {
     Configure(Box<ShardConfig>),
     /// Disconnects a client, and ends its session.
     EndSession(ClientKey),
+    /// Ends a session if it has been offline for so long.
+    EndOffline(ClientKey, Duration),
+    /// Offers a session to a regional node if it is offline.
+    OfferOffline(ClientKey, NodeKey),
+    /// Cuts the queues of absent sessions to so many bytes, and keeps them there; `None` ends that.
+    GiveWay(Option<usize>),
     /// Removes a subscription.
     Unsubscribe(ClientKey, TopicFilter),
     /// Removes a retained message, as an empty one does.
@@ -36,6 +46,15 @@ pub(super) fn run(shard: &mut Shard, command: Command, now: Now) -> Option<()> {
             shard.kick(&client, now);
             shard.end_with_logs(no, Settled::Dropped(DropReason::SessionEnded), now);
         }
+        Command::EndOffline(client, least) => {
+            let no = offline_session(shard, &client, least, now)?;
+            shard.end_with_logs(no, Settled::Dropped(DropReason::SessionEnded), now);
+        }
+        Command::OfferOffline(client, server) => {
+            let no = offline_session(shard, &client, Duration::ZERO, now)?;
+            offer_to_server(shard, no, server, now);
+        }
+        Command::GiveWay(level) => give_way::set_level(shard, level, now),
         Command::Unsubscribe(client, filter) => {
             let no = shard.found(&client, now)?;
             let code = shard.unsubscribe_one(no, StreamTag::CONTROL, &filter, now);
@@ -58,6 +77,20 @@ pub(super) fn run(shard: &mut Shard, command: Command, now: Now) -> Option<()> {
     }
     shard.turn.promise(shard.config.promise);
     Some(())
+}
+
+/// A client's session, if it has been offline for at least so long and is not moving.
+fn offline_session(
+    shard: &mut Shard,
+    client: &ClientKey,
+    least: Duration,
+    now: Now,
+) -> Option<SessionNo> {
+    let no = shard.found(client, now)?;
+    let session = shard.sessions.get(&no)?;
+    let is_idle =
+        session.conn.is_none() && session.pending.is_none() && !session.moving.is_importing();
+    (is_idle && now.wall.since(session.disconnected_at.at()?) >= least).then_some(no)
 }
 
 fn configure(shard: &mut Shard, config: ShardConfig, now: Now) {
@@ -83,9 +116,7 @@ fn configure(shard: &mut Shard, config: ShardConfig, now: Now) {
     shard.listeners = <_>::default();
     // The driver adjusts that one all the time.
     shard.config = ShardConfig { output_bytes_high: shard.config.output_bytes_high, ..config };
-    for no in shard.holds.full.keys().chain(&shard.holds.half_full).copied().collect::<Vec<_>>() {
-        shard.note_room(no);
-    }
+    shard.review_full_queues();
     if shard.shared.subscribers.has_rates() {
         crate::shard::delivery::pacing::review_all(shard, now);
     }

@@ -36,6 +36,7 @@ pub use crate::shard::handover::drain::{DrainPlan, DrainView};
 pub use crate::shard::handover::history::{HandoverView, Side};
 pub use crate::shard::handover::steer::{STEERED, SteeringTerms};
 pub use crate::shard::handover::unreachable::{Unreachable, WITHOUT_OWNER};
+pub use crate::shard::queue::give_way::BacklogView;
 pub use crate::shard::queue::prefetch::{QUEUE_READS_MAX, QueuePage, QueueRead};
 pub use crate::shard::replication::sender::{CopyMail, CopySaid};
 pub use crate::shard::replication::wills::{WillMail, WillSaid};
@@ -481,9 +482,9 @@ pub struct ShardConfig {
     pub v3_session_expiry_secs: Option<u32>,
     /// How long a session stays in memory without a connection.
     pub park_after: Duration,
-    /// Most messages queued for a session.
+    /// Most messages queued for a session, if [`Terms::bounds_queue_messages`].
     pub queue_messages_max: usize,
-    /// Most bytes queued for a session.
+    /// Most bytes queued for a session, if [`Terms::bounds_queue_bytes`].
     pub queue_bytes_max: usize,
     /// Bytes in a connection's output above which its QoS 0 messages are dropped and its queue waits.
     pub output_bytes_high: usize,

@@ -26,6 +26,7 @@ use crate::shard::connection::streams::api::Via;
 use crate::shard::publish::delayed::Delayed;
 use crate::shard::publish::fanout::Asker;
 use crate::shard::publish::{early, set_options, unrouted};
+use crate::shard::queue::give_way;
 use crate::shard::replication::sender::{CopyMail, CopySaid};
 use crate::shard::replication::wills::WillMail;
 use crate::shard::session::takeover::Taker;
@@ -63,11 +64,13 @@ enum Job {
     PeerEvents,
     /// Checks connections against a changed policy.
     Review,
+    /// Shortens the largest backlogs while the disk is scarce.
+    GiveWay,
 }
 
 impl Job {
     /// Every job, in the order in which a turn runs them.
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Retained,
         Self::Fanout,
         Self::Preload,
@@ -75,6 +78,7 @@ impl Job {
         Self::Cleanup,
         Self::PeerEvents,
         Self::Review,
+        Self::GiveWay,
     ];
 }
 
@@ -319,6 +323,7 @@ impl Shard {
             Job::Cleanup => !self.cleanup.is_empty(),
             Job::PeerEvents => !self.peer_events.is_empty(),
             Job::Review => self.authz.is_reviewing(),
+            Job::GiveWay => self.holds.giving_way.is_pending(),
         }
     }
 
@@ -337,7 +342,8 @@ impl Shard {
             }
             Job::PeerEvents => self.walk_in_turn(rows_max, now),
             Job::Review if self.authz.is_reviewing() => self.review_in_turn(now),
-            Job::Review => {}
+            Job::GiveWay if self.holds.giving_way.is_pending() => give_way::step(self, now),
+            Job::Review | Job::GiveWay => {}
         }
     }
 
@@ -405,13 +411,7 @@ impl Shard {
                 self.connected(conn, session, session_present, now);
             }
             Effect::Handover { to, frame } => self.send_handover(to, frame),
-            Effect::Header { to, frame } => {
-                let (frame, author) = *frame;
-                self.send_handover(
-                    to,
-                    super::handover::header::with_tails(frame, author, &self.shared),
-                );
-            }
+            Effect::Header { to, frame } => self.send_handover(to, frame.finish(&self.shared)),
             Effect::Vouch(no) => self.vouch(no, now),
             Effect::Resend(no) => self.resend(no, now),
             Effect::Trail { to, frame } => {
@@ -437,6 +437,7 @@ impl Shard {
                 self.entries_stored(session, fragment, now);
             }
             Effect::Leave(sessions) => self.leave(sessions, now),
+            Effect::Spilled(no, number) => self.parking.note_spilled(no, number),
             Effect::Gone(session) => self.is_over(session),
             Effect::WillOver(client) => self.forget_will(client),
             Effect::WillPublished(id) => self.will_published(id),
@@ -495,6 +496,8 @@ impl Shard {
                 // The client is told again when it connects again.
             }
             Effect::Leave(sessions) => self.stay(sessions, now),
+            // They stay in memory.
+            Effect::Spilled(..) => {}
             Effect::Replay(no) => self.replay_ready(no),
             Effect::Arm(no) => self.arm(no),
             // Its rows are there still, and mean nothing in this life.

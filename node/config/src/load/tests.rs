@@ -86,7 +86,7 @@ fn later_layers_win() {
 fn the_role_brings_its_profile_wherever_it_was_set() {
     let rsu = loaded(&[]).unwrap().config;
     let regional = loaded(&["queue.bytes_max=5", "node.role=regional"]).unwrap().config;
-    assert!(regional.queue.messages_max > rsu.queue.messages_max);
+    assert!(regional.queue.output_bytes_high > rsu.queue.output_bytes_high);
     assert_eq!(regional.queue.bytes_max, 5);
 }
 

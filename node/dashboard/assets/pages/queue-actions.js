@@ -74,10 +74,10 @@ function limitFields(queue) {
   const required = Boolean(queue);
   const number = { type: 'number', min: 1, required };
   const controls = {
-    messages_max: input({ ...number, value: queue?.messages_max, placeholder: 100_000 }),
-    bytes_max: input({ required, value: queue && exactSize(queue.bytes_max), placeholder: '256MiB' }),
+    messages_max: input({ ...number, min: 0, value: queue?.messages_max, placeholder: 'unlimited' }),
+    bytes_max: input({ required, value: queue && exactSize(queue.bytes_max), placeholder: '1TiB' }),
     policy: select(['reject', 'drop-newest', 'drop-oldest'], queue?.policy),
-    retention: input({ required, value: queue?.retention, placeholder: '7d' }),
+    retention: input({ required, value: queue?.retention, placeholder: 'never' }),
     attempts_max: input({ ...number, value: queue?.attempts_max, placeholder: 10 }),
     retry_delay: input({ required, value: queue?.retry_delay, placeholder: '1s' }),
     ack_timeout: input({ required, value: queue?.ack_timeout, placeholder: '5m' }),

@@ -88,7 +88,7 @@ function totals(queue) {
 /** @param {Queue} queue */
 function limitFacts(queue) {
   return facts({
-    'Messages per node': count(queue.messages_max),
+    'Messages per node': queue.messages_max ? count(queue.messages_max) : 'unlimited',
     'Size per node': bytes(queue.bytes_max),
     'When full': queue.policy,
     Retention: queue.retention,

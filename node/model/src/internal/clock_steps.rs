@@ -46,6 +46,14 @@ impl ClockSteps {
         true
     }
 
+    /// The clock was `by` milliseconds ahead when the process started at `started`: that is a step like any other.
+    pub fn add_lead(&mut self, started: UnixMillis, by: u64) {
+        let from = started.0.saturating_sub(by);
+        self.skips.add(from, started.0);
+        self.steps.drain(..self.steps.len().saturating_sub(STEPS_MAX - 1));
+        self.steps.push(Step { from, by });
+    }
+
     /// A stored time by the clock as it is now. A clock can show a time in several boots, and the latest reading counts.
     #[must_use]
     pub fn correct(&self, time: UnixMillis) -> UnixMillis {

@@ -57,7 +57,7 @@ fn functions_and_paths() {
         ("[payload.s.'in', payload.7, payload('m.k.j')]", json!([5, 8, 1])),
         (
             "[payload.n > 250, is_null(payload.n), payload.no = payload.none]",
-            json!([true, false, true]),
+            json!([false, false, true]),
         ),
         (
             "[12 = 12.0, 12 IN (12.0), 1 != 2, 1 - -1, -7 div 2, -7 mod 2]",

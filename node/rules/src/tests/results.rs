@@ -282,7 +282,7 @@ fn a_crash_at_any_point_loses_no_acknowledged_input_and_closes_no_window_twice()
 fn an_input_that_is_not_stored_makes_its_window_incomplete_after_a_crash() {
     let sql = "SELECT count(*) AS n, window_incomplete AS lacks FROM 't' GROUP BY tumbling('1s')";
     let (first, second, mut entries) = (query(sql), query(sql), Vec::new());
-    first.close(NOW);
+    assert!(first.close(NOW).is_empty());
     for (qos, is_stored) in [(0_u64, false), (1, true), (0, true), (0, false)] {
         let before = entries.len();
         first

@@ -434,8 +434,7 @@ pub fn is_served(method: &Method, path: &str) -> bool {
             list == Some("traces") || (list == Some("clients") && path.ends_with("/keepalive"))
         }
         Method::DELETE => {
-            matches!(list, Some("drain" | "traces" | "subscriptions"))
-                || path.starts_with("/api/v1/sessions/")
+            matches!(list, Some("drain" | "traces" | "subscriptions" | "sessions" | "outbox"))
         }
         _ => false,
     }

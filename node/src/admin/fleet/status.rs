@@ -85,8 +85,8 @@ impl Admin {
     pub(crate) fn resources(&self, of: &Fleet) -> Status {
         let alarm = |line: String| match line.split_once(": ") {
             Some((
-                kind @ ("storage" | "memory" | "queue" | "decommission" | "twin" | "position"
-                | "listeners" | "radio"),
+                kind @ ("disk" | "sessions" | "storage" | "memory" | "queue" | "decommission"
+                | "twin" | "position" | "listeners" | "radio"),
                 message,
             )) => Alarm::new(kind, message),
             Some(_) | None => Alarm::new("warning", line),

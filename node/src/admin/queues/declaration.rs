@@ -6,7 +6,7 @@ use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use verge_config::text::Span;
-use verge_queues::{Declared, Overflow, Spec};
+use verge_queues::{Declared, Overflow, RETENTION_MS_MAX, Spec};
 use verge_service::admin::page::ApiError;
 
 /// A field that is left out has its default, or in a change keeps its value.
@@ -19,14 +19,14 @@ pub(super) struct QueueFields {
     /// Required for a new queue. It cannot be changed.
     #[schema(example = "claims/#")]
     pub(super) topic_filter: Option<String>,
-    /// At each node; 100000.
+    /// At each node; 0, the default, is unlimited.
     messages_max: Option<u64>,
-    /// At each node; "256MiB".
+    /// At each node; "1TiB".
     bytes_max: Option<Amount>,
     /// `reject` (the default), `drop-newest` or `drop-oldest`.
     #[schema(value_type = Option<String>)]
     policy: Option<Overflow>,
-    /// "7d"
+    /// "never"
     #[serde(alias = "data_retention_period")]
     retention: Option<String>,
     /// 10
@@ -70,8 +70,12 @@ impl QueueFields {
         if self.is_lastvalue == Some(true) {
             return Err(invalid("is_lastvalue", "a work queue keeps every message"));
         }
+        let is_never = |text: &String| text.trim().eq_ignore_ascii_case("never");
+        if self.retention.as_ref().is_some_and(is_never) {
+            spec.retention_ms = RETENTION_MS_MAX;
+        }
         for (key, text, millis) in [
-            ("retention", self.retention, &mut spec.retention_ms),
+            ("retention", self.retention.filter(|text| !is_never(text)), &mut spec.retention_ms),
             ("retry_delay", self.retry_delay, &mut spec.retry_delay_ms),
             ("ack_timeout", self.ack_timeout, &mut spec.ack_timeout_ms),
         ] {
@@ -89,7 +93,7 @@ impl QueueFields {
         };
         spec.topic_filter =
             self.topic_filter.map_or(spec.topic_filter, |filter| filter.trim().to_owned());
-        spec.messages_max = self.messages_max.unwrap_or(spec.messages_max);
+        self.messages_max.into_iter().for_each(|max| spec.set_count_bound(max));
         spec.policy = self.policy.unwrap_or(spec.policy);
         spec.attempts_max = self.attempts_max.unwrap_or(spec.attempts_max);
         spec.prefetch = self.prefetch.unwrap_or(spec.prefetch);
@@ -104,10 +108,13 @@ impl From<&Declared> for QueueDeclaration {
         Self {
             name: name.to_string(),
             topic_filter: spec.topic_filter.clone(),
-            messages_max: spec.messages_max,
+            messages_max: spec.count_bound().unwrap_or(0),
             bytes_max: spec.bytes_max,
             policy: spec.policy,
-            retention: span(spec.retention_ms),
+            retention: match spec.retention_ms {
+                RETENTION_MS_MAX => "never".to_owned(),
+                millis => span(millis),
+            },
             attempts_max: spec.attempts_max,
             retry_delay: span(spec.retry_delay_ms),
             ack_timeout: span(spec.ack_timeout_ms),

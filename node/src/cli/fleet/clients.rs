@@ -6,7 +6,7 @@ use verge_runtime::command::Failure;
 
 use super::{Shown, fields, items, outlined, warn_of_unanswered};
 use crate::cli::api::escaped;
-use crate::cli::ctl::{self, CLIENTS, CtlArgs, SESSIONS, get, post, table};
+use crate::cli::ctl::{CLIENTS, CtlArgs, SESSIONS, get, post, table};
 
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
@@ -24,12 +24,26 @@ enum What {
         /// A ClientId, or principal/ClientId
         client: String,
     },
+    /// Delete the sessions at all nodes that have been offline for some time, with their queues
+    Sessions {
+        /// The least time since their last connection, such as 30d
+        #[arg(long, value_name = "DURATION")]
+        offline_for: String,
+        /// Only count them
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Delete one subscription
     Subscription {
         /// A ClientId, or principal/ClientId
         client: String,
         /// The filter as `verge ctl subscriptions` shows it
         filter: String,
+    },
+    /// Delete the rows that wait at all nodes for a sink, webhook or bridge
+    Outbox {
+        /// sink:NAME, webhook:NAME or bridge:NAME
+        destination: String,
     },
     /// Delete a retained message at all nodes
     Retained {
@@ -88,12 +102,20 @@ pub(super) fn delete(args: &CtlArgs, options: &DeleteArgs) -> Result<Shown, Fail
         What::Subscription { client, filter } => locate(client).map(|(name, at)| {
             format!("subscriptions?client={name}&filter={}&{at}", escaped(filter))
         })?,
+        What::Sessions { .. } | What::Outbox { .. } if options.realm.is_some() => {
+            return Err(Failure::setup("it deletes those of all realms: give no --realm"));
+        }
+        What::Sessions { offline_for, dry_run } => {
+            format!("sessions?offline_for={}&dry_run={dry_run}&scope=mesh", escaped(offline_for))
+        }
+        What::Outbox { destination } => format!("outbox/{}?scope=mesh", escaped(destination)),
         What::Retained { .. } if options.realm.is_some() => {
             return Err(Failure::setup("give the topic with its mountpoint, and no --realm"));
         }
         What::Retained { topic } => format!("retained?topic={}", escaped(topic)),
     };
-    ctl::delete(args, &format!("/api/v1/{path}")).map(outlined)
+    // Each node bounds its own part.
+    args.api.send(ureq::http::Method::DELETE, &format!("/api/v1/{path}"), None, None).map(outlined)
 }
 
 fn search(args: &CtlArgs, list: &str, client: &str, more: &str) -> Result<Value, Failure> {

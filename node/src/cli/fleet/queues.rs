@@ -51,16 +51,16 @@ enum QueuesCommand {
 
 #[derive(Debug, Args, Serialize)]
 struct Limits {
-    /// Most messages at each node [default: 100000]
+    /// Most messages at each node; 0 is unlimited [default: 0]
     #[arg(long, value_name = "N")]
     messages_max: Option<u64>,
-    /// Most bytes at each node [default: 256MiB]
+    /// Most bytes at each node [default: 1TiB]
     #[arg(long, value_name = "SIZE")]
     bytes_max: Option<String>,
     /// What a full queue does [default: reject]
     #[arg(long, value_parser = ["reject", "drop-newest", "drop-oldest"])]
     policy: Option<String>,
-    /// How long a message is kept [default: 7d]
+    /// How long a message is kept [default: never]
     #[arg(long, value_name = "DURATION")]
     retention: Option<String>,
     /// Failed deliveries that make a dead letter [default: 10]

@@ -236,10 +236,7 @@ impl Import {
 
     /// Names what differs although no line of the source says so.
     fn note_defaults(&mut self, listeners: &[Listener]) {
-        let has_expiry = self.config.get("session").is_some_and(|it| it.get("v3_expiry").is_some());
         let notes = [
-            (!has_expiry, "offline sessions of MQTT 3.1.1 end after 1 day: see session.v3_expiry"),
-            (true, "no offline session lasts more than 7 days: see session.expiry_max"),
             (
                 listeners.iter().any(Listener::loses_ipv6),
                 "listeners without an address take IPv4 only: [::] in listeners.url adds IPv6",

@@ -42,7 +42,9 @@ impl Driver {
             let next_hop = |peer| self.hub.core().via(peer, LinkKind::Bulk).unwrap_or(peer);
             self.uplink.watch_links(|peer| links.queued_span(next_hop(peer), Lane::Bulk), now);
         }
-        if self.shared.storage.is_refusing() {
+        if self.shared.storage.is_refusing()
+            || self.shared.storage.space.get() >= verge_storage::space::Space::Short
+        {
             self.uplink.drop_sent(now);
         }
         let mut has_acted = false;

@@ -53,6 +53,10 @@ pub struct Terms {
     pub unreachable: Unreachable,
     /// What becomes of the Will of a connection that another node takes over.
     pub takeover_will: TakeoverWill,
+    /// Whether `queue_messages_max` is a bound, and not only what buffers are sized for.
+    pub bounds_queue_messages: bool,
+    /// The same for `queue_bytes_max`.
+    pub bounds_queue_bytes: bool,
 }
 
 impl Default for Terms {
@@ -75,6 +79,8 @@ impl Default for Terms {
             steering: None,
             unreachable: Unreachable::Wait,
             takeover_will: TakeoverWill::Suppress,
+            bounds_queue_messages: true,
+            bounds_queue_bytes: true,
             late_window: LateWindow::default(),
         }
     }

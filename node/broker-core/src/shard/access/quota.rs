@@ -280,6 +280,7 @@ impl Shard {
             let settled = Settled::Dropped(DropReason::QueueFull);
             self.tally.settled(settled, &session.client, &entry.message, &self.shared);
             debts::delete(no, &entry, &mut self.turn.batch);
+            self.sessions.get_mut(&no)?.count_losses(1, &mut self.turn.batch);
             self.tenants.members.get(&no).into_iter().for_each(|usage| usage.note_refusal());
             return None;
         }

@@ -73,10 +73,24 @@ pub(super) fn encode(session: &mut Session, claim: Claim, shared: &NodeShared, n
     .into()
 }
 
-/// The same frame, once all rows of its client are committed.
-pub(in crate::shard) fn with_tails(frame: Bytes, author: Author, shared: &NodeShared) -> Bytes {
-    let Some(tails) = Tails::of(author, shared) else { return frame };
-    postcard::to_extend(&tails, Vec::from(frame)).expect("numbers can be encoded").into()
+/// Such a frame, which lacks its end until all rows of its client are committed.
+#[derive(Debug)]
+pub(in crate::shard) struct Unfinished {
+    pub(super) frame: Bytes,
+    pub(super) author: Author,
+    /// The messages that its queue has dropped. `742e8a18` does not read so far.
+    pub(super) losses: u64,
+}
+
+impl Unfinished {
+    pub(in crate::shard) fn finish(self, shared: &NodeShared) -> Bytes {
+        let tails = Tails::of(self.author, shared);
+        if tails.is_none() && self.losses == 0 {
+            return self.frame;
+        }
+        let end = (tails.unwrap_or_default(), self.losses);
+        postcard::to_extend(&end, Vec::from(self.frame)).expect("numbers can be encoded").into()
+    }
 }
 
 /// Older nodes would lose the id of a Will that has its origin.
@@ -136,7 +150,12 @@ impl Session {
         {
             self.merge_commands(commands, shared, batch);
         }
-        let tails = rest.and_then(|it| postcard::from_bytes::<Tails>(it).ok());
+        let (tails, rest) =
+            rest.and_then(|rest| postcard::take_from_bytes::<Tails>(rest).ok()).unzip();
+        self.merge_losses(
+            rest.and_then(|rest| postcard::from_bytes(rest).ok()).unwrap_or(0),
+            batch,
+        );
         Some(tails.unwrap_or_default().late_if(is_served))
     }
 

@@ -10,7 +10,7 @@ use crate::places::Target;
 use crate::shard::access::authorize::logged;
 use crate::shard::access::consent;
 use crate::shard::access::leases::has_unserved_subscription;
-use crate::shard::api::ConnId;
+use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::{Lookup, Shard};
 
@@ -98,6 +98,15 @@ fn recall(shard: &mut Shard, client: &ClientKey, server: NodeKey, cause: Cause, 
     if let Some(conn) = shard.sessions.get(&no).and_then(|session| session.conn) {
         close(shard, conn, cause, now);
     }
+    offer_to_server(shard, no, server, now);
+}
+
+pub(in crate::shard) fn offer_to_server(
+    shard: &mut Shard,
+    no: SessionNo,
+    server: NodeKey,
+    now: Now,
+) {
     let is_movable =
         shard.sessions.get(&no).is_some_and(|it| it.is_durable() && it.pending.is_none());
     if is_movable && !shard.offers.contains(no) {

@@ -265,6 +265,7 @@ impl Shard {
         let earlier = sealed.earlier.filter(|it| it.node != claim.node);
         session.moving.change().reminder = Some((now.mono + REMINDER_FIRST, REMINDER_FIRST));
         let frame = super::header::encode(session, claim, &self.shared, now);
+        let losses = session.extras.losses();
         self.turn.put_session(session);
         self.turn.change_owner();
         self.tell_trail(no, &client, from);
@@ -276,9 +277,9 @@ impl Shard {
         }
         if Mutation::SealedBeforeCommit.is_on() {
             self.send_handover(from, frame);
-        } else if self.shared.sql.is_active() && from != self.config.node {
-            let frame =
-                Box::new((frame, verge_broker_types::row_marks::Author::of(&client.author())));
+        } else if losses > 0 || self.shared.sql.is_active() && from != self.config.node {
+            let author = verge_broker_types::row_marks::Author::of(&client.author());
+            let frame = Box::new(super::header::Unfinished { frame, author, losses });
             self.turn.when_durable(Effect::Header { to: from, frame });
         } else {
             self.turn.when_durable(Effect::Handover { to: from, frame });

@@ -37,6 +37,9 @@ impl Shard {
     pub(super) fn begin_attending(&mut self, now: Now) {
         self.note_clock(now);
         self.scan.start(self.config.mesh);
+        if self.config.index.0 == 0 {
+            super::spill::delete_earlier(&self.shared, &mut self.turn.batch);
+        }
         self.parking.counted(&[], Some(KeyBuf::new()));
         self.ledger_scan.start();
         self.shared.parked.begin_count();
@@ -64,7 +67,10 @@ impl Shard {
 
     /// Records a leap of the wall clock, if there was one.
     pub(in crate::shard) fn note_clock(&mut self, now: Now) {
-        if let Some(leap) = self.wall_clock.observe(now) {
+        let step = self.wall_clock.observe(now);
+        if let Some(leap) =
+            step.or_else(|| self.wall_clock.observe_lead(&self.shared.own_clock, now))
+        {
             self.turn.life.leaps += 1;
             self.shared.parked.add(Counted::ClockLeapt, 1);
             tracing::warn!(seconds = leap.as_secs(), "the wall clock jumped forward");
@@ -75,6 +81,15 @@ impl Shard {
                     && let Some(since) = session.disconnected_at.at()
                 {
                     session.disconnected_at = now.wall.min(since + leap).into();
+                    if let Some(secs) =
+                        session.expiry_secs.filter(|_| step.is_none() && !session.is_sealed())
+                    {
+                        // It may have been loaded by the wrong clock.
+                        let away = now.wall.since(since + leap);
+                        session.expires_due = (now.mono
+                            + Duration::from_secs(secs.into()).saturating_sub(away))
+                        .into();
+                    }
                     self.turn.put_session(session);
                 }
             }

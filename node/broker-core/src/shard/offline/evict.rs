@@ -72,6 +72,10 @@ impl Parking {
         &self.slots
     }
 
+    pub(in crate::shard) fn note_spilled(&mut self, no: SessionNo, number: u64) {
+        self.slots.note_spilled(no, number);
+    }
+
     /// Whether a session has ended.
     pub(in crate::shard) fn is_gone(&self, no: SessionNo) -> bool {
         self.gone.contains(&no)
@@ -208,6 +212,7 @@ impl Shard {
         if !session.outbound.is_empty() {
             let life = self.shared.first_queue_seq();
             self.parking.slots.insert(no, &session.outbound.waiting(), life);
+            self.spill_slot(no);
         }
         self.note_room(no);
         self.parking.left(&session.client);

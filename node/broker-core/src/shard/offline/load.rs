@@ -50,7 +50,7 @@ impl Shard {
         for row in store.rows::<QueueKey>(queue_before(no.0, shared.first_queue_seq())) {
             rows.extend(readable(row, &mut bad)?);
         }
-        for place in self.parking.slots().noted(no, shared.first_queue_seq()) {
+        for place in self.parking.slots().noted(no, &shared)? {
             let key = QueueKey { session_no: no.0, lane: place.order.lane, seq: place.order.seq };
             let record = readable(store.queued(key), &mut bad)?.flatten();
             rows.extend(record.map(|record| (key, record)));
@@ -130,7 +130,7 @@ impl Shard {
             true => Ahead::default(),
             false => ahead.unwrap_or_else(|| Ahead::none(no.0, life)),
         };
-        let restored = read(store, no.0, record, (ahead, slots.noted(no, life)), &mut bad)?;
+        let restored = read(store, no.0, record, (ahead, slots.noted(no, &shared)?), &mut bad)?;
         shared.parked.add(Counted::Damaged, bad);
         self.turn.woke(restored.queue.len().max(slots.size(no).map_or(0, |size| size.0)));
         // Its end, or that it was given away, was not stored, and the client's next session was.
@@ -220,6 +220,7 @@ impl Shard {
         session.inbound = received.into_iter().filter_map(PacketId::new).collect();
         session.restore_received(received_on_streams.into_iter().filter_map(PacketId::new));
         session.restore_commands(&self.shared);
+        session.restore_losses(self.shared.store());
         session.moving.restore_receipts(restored.receipts);
         session.moving.restore_segments(&record.open_fragments, now);
         if session.moving.is_importing() && !sealed {
@@ -234,7 +235,8 @@ impl Shard {
         }
         // What is noted of it was taken on before.
         let uncounted = self.parking.slots.is_uncounted(no);
-        let (mut owed, mut recovered) = (self.parking.slots.take(no), session::Held::default());
+        let mut owed = self.parking.slots.take(no, &self.shared, &mut self.turn.batch);
+        let mut recovered = session::Held::default();
         let (is_noted, life) = (owed.is_some(), self.shared.first_queue_seq());
         let is_earlier = |order: OrderKey| order.lane != LANE_OWN || order.seq < life;
         let is_new = |order| !is_noted || uncounted && is_earlier(order);

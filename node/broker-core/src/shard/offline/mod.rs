@@ -13,6 +13,7 @@
 //! | `restored` | reads the rows of a session |
 //! | `preload` | reads a long queue in pages before its client is served |
 //! | `queue_summary` | what stays in memory of an evicted session's queue |
+//! | `spill` | moves the positions of long summaries to the store |
 //! | `client_filter` | which clients may have an evicted session |
 //! | `startup` | what a node reads before it serves |
 //! | `background` | drives the two scans and acts on their results |
@@ -33,5 +34,6 @@ pub(super) mod restored;
 mod resync;
 pub(super) mod rewrite;
 pub(super) mod scan;
+mod spill;
 pub mod startup;
 pub(super) mod wall_clock;

@@ -11,11 +11,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use rustc_hash::FxHashMap;
 use verge_model::{Class, Now};
-use verge_mqtt_proto::session::{Held, OrderKey, Waiting};
+use verge_mqtt_proto::session::{Held, OrderKey, OutboundLimits, Waiting};
 use verge_storage::key::LANE_OWN;
 use verge_storage::record::SessionState;
-use verge_storage::{StoreError, StoreRows as _};
+use verge_storage::{Batch, Promise, StoreError, StoreRows as _};
 
 use crate::ledger::{DropReason, Opened, Settled};
 use crate::parked::Counted;
@@ -23,6 +24,9 @@ use crate::shard::Shard;
 use crate::shard::api::{Delivery, HolderView, SessionNo, ShardIndex};
 use crate::shard::offline::preload::Ahead;
 use crate::shard::offline::restored::readable;
+use crate::shard::offline::spill::{MEMORY_PER_KEPT, ROW_BYTES_MIN, RowKeys, Spilled};
+use crate::shard::turn::Effect;
+use crate::shared::NodeShared;
 use crate::spread::Spread;
 
 /// Bits below the step to a place.
@@ -152,6 +156,7 @@ fn take_varint(rest: &mut &[u8]) -> Option<u64> {
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Slots {
     slots: Spread<Slot>,
+    spilled: FxHashMap<SessionNo, Spilled>,
     held: Held,
 }
 
@@ -162,13 +167,38 @@ impl Slots {
     }
 
     /// Where the messages of this life stand in a session's queue; none if nothing is noted of it.
-    pub(super) fn noted(&self, no: SessionNo, life: u64) -> Noted {
-        let slot = self.slots.get(hash(no), |slot| slot.no == no);
-        slot.map_or_else(Noted::default, |slot| Noted {
-            places: slot.places.clone(),
-            read: 0,
-            seq: life,
-        })
+    pub(super) fn noted(&self, no: SessionNo, shared: &NodeShared) -> Result<Noted, StoreError> {
+        let Some(slot) = self.slots.get(hash(no), |slot| slot.no == no) else {
+            return Ok(Noted::default());
+        };
+        let first = self.spilled.get(&no).map(|first| first.read(RowKeys { shared, no }));
+        let mut places = first.transpose()?.unwrap_or_default();
+        places.extend_from_slice(&slot.places);
+        Ok(Noted { places, read: 0, seq: shared.first_queue_seq() })
+    }
+
+    /// Moves a slot's places to a batch, if they are many. Returns whether it did.
+    fn spill(&mut self, key: RowKeys<'_>, number: u64, batch: &mut Batch) -> bool {
+        let no = key.no;
+        let Some(slot) = self.slots.get_mut(hash(no), |slot| slot.no == no) else { return false };
+        if slot.places.len() < ROW_BYTES_MIN
+            || self.spilled.get(&no).is_some_and(Spilled::is_storing)
+        {
+            return false;
+        }
+        let first = self.spilled.entry(no).or_default();
+        first.held = held_of(slot, Some(first));
+        first.add(key, number, std::mem::take(&mut slot.places), batch);
+        true
+    }
+
+    pub(super) fn note_spilled(&mut self, no: SessionNo, number: u64) {
+        self.spilled.entry(no).and_modify(|first| first.note_stored(number));
+    }
+
+    /// Each session with the bytes that it is owed.
+    pub(in crate::shard) fn bytes(&self) -> impl Iterator<Item = (SessionNo, usize)> {
+        self.slots.iter().map(|slot| (slot.no, slot.bytes as usize))
     }
 
     /// Whether those are all of its queue, so that no rows need to be looked for.
@@ -182,7 +212,7 @@ impl Slots {
         let mut slot = Slot::new(no);
         places.iter().for_each(|place| slot.push(place, life));
         slot.places.shrink_to_fit();
-        add(&mut self.held, &held_of(&slot));
+        self.held += held_of(&slot, None);
         self.slots.insert(slot, |slot| hash(slot.no));
     }
 
@@ -210,9 +240,16 @@ impl Slots {
     }
 
     /// A session comes into memory, or ended; what it was owed.
-    pub(super) fn take(&mut self, no: SessionNo) -> Option<Held> {
+    pub(super) fn take(
+        &mut self,
+        no: SessionNo,
+        shared: &NodeShared,
+        batch: &mut Batch,
+    ) -> Option<Held> {
         let slot = self.slots.remove(hash(no), |slot| slot.no == no)?;
-        let held = held_of(&slot);
+        let first = self.spilled.remove(&no);
+        let held = held_of(&slot, first.as_ref());
+        first.into_iter().for_each(|first| first.delete(RowKeys { shared, no }, batch));
         for class in Class::ALL {
             self.held.messages[class as usize] -= held.messages[class as usize];
             self.held.bytes[class as usize] -= held.bytes[class as usize];
@@ -221,10 +258,10 @@ impl Slots {
     }
 
     /// Notes a message, unless the queue is full then.
-    fn push(&mut self, no: SessionNo, place: &Waiting, life: u64, max: (usize, usize)) -> bool {
+    fn push(&mut self, no: SessionNo, place: &Waiting, life: u64, bound: OutboundLimits) -> bool {
         let Some(slot) = self.slots.get_mut(hash(no), |slot| slot.no == no) else { return false };
         let (messages, bytes) = (slot.messages as usize + 1, slot.bytes as usize + place.bytes);
-        if messages > max.0 || bytes > max.1 {
+        if messages > bound.messages_max || bytes > bound.bytes_max {
             return false;
         }
         slot.push(place, life);
@@ -244,7 +281,7 @@ impl Slots {
     }
 }
 
-fn held_of(slot: &Slot) -> Held {
+fn held_of(slot: &Slot, spilled: Option<&Spilled>) -> Held {
     let mut held = Held::default();
     if slot.classes.is_power_of_two() {
         let only = class_of(slot.classes.trailing_zeros().into());
@@ -252,14 +289,11 @@ fn held_of(slot: &Slot) -> Held {
         return held;
     }
     let mut rest = &slot.places[..];
+    held = spilled.map_or(held, |first| first.held);
     while let (Some(bits), Some(bytes)) = (take_varint(&mut rest), take_varint(&mut rest)) {
         held.add(class_of(bits), 1, bytes as usize);
     }
     held
-}
-
-fn add(held: &mut Held, more: &Held) {
-    *held += *more;
 }
 
 fn hash(no: SessionNo) -> u64 {
@@ -300,8 +334,8 @@ impl Shard {
             bytes: delivery.message.queue_bytes(),
             share: false,
         };
-        let max = (self.config.queue_messages_max, self.config.queue_bytes_max);
-        let taken = self.parking.slots.push(no, &place, self.shared.first_queue_seq(), max);
+        let bound = self.queue_bound();
+        let taken = self.parking.slots.push(no, &place, self.shared.first_queue_seq(), bound);
         if taken {
             self.tally.accepted(place.class);
             self.note_slot(no);
@@ -364,8 +398,26 @@ impl Shard {
     /// Counts a summary towards the alarm, and the quota of its session's realm.
     fn note_slot(&mut self, no: SessionNo) {
         self.note_grown(no);
+        self.spill_slot(no);
         if self.tenants.is_on() {
             self.tenants.note_queue(no, self.parking.slots.size(no).map_or(0, |(_, bytes)| bytes));
+        }
+    }
+
+    pub(super) fn spill_slot(&mut self, no: SessionNo) {
+        let kept_max =
+            self.shared.memory.bytes_max() / MEMORY_PER_KEPT / u64::from(self.config.count);
+        if self.parking.slots.held.total() <= kept_max || self.shared.storage.is_refusing() {
+            return;
+        }
+        let number = self.number();
+        if self.parking.slots.spill(
+            RowKeys { shared: &self.shared, no },
+            number,
+            &mut self.turn.batch,
+        ) {
+            self.turn.promise(Promise::Buffered);
+            self.turn.when_durable(Effect::Spilled(no, number));
         }
     }
 
@@ -384,7 +436,8 @@ impl Shard {
         let view = |slot: &Slot| {
             // Whose it is stands in its header; one that cannot be read now is left out.
             let header = self.shared.store().session(slot.no.0).ok().flatten()?;
-            let (client, held) = (header.client, held_of(slot));
+            let (client, held) =
+                (header.client, held_of(slot, self.parking.slots.spilled.get(&slot.no)));
             (slot.messages > 0).then_some(HolderView {
                 client,
                 connected: false,
@@ -400,8 +453,12 @@ impl Shard {
         if !self.holds.rejects {
             return;
         }
-        let (messages, bytes) = (self.config.queue_messages_max, self.config.queue_bytes_max);
-        let full = self.parking.slots.size(no).is_some_and(|is| is.0 >= messages || is.1 >= bytes);
+        let OutboundLimits { messages_max, bytes_max } = self.queue_bound();
+        let full = self
+            .parking
+            .slots
+            .size(no)
+            .is_some_and(|(messages, bytes)| messages >= messages_max || bytes >= bytes_max);
         if full && self.wakes_for(no, now) {
             self.note_full(no, now);
         }
@@ -409,7 +466,7 @@ impl Shard {
 
     /// A session that is noted is none: what it was owed is lost.
     pub(super) fn forget_slot(&mut self, no: SessionNo) {
-        if let Some(owed) = self.parking.slots.take(no) {
+        if let Some(owed) = self.parking.slots.take(no, &self.shared, &mut self.turn.batch) {
             self.settle_lost(&owed, &Held::default());
         }
         self.note_room(no);
@@ -435,7 +492,9 @@ mod tests {
     #[test]
     fn places_come_back_as_they_were_noted() {
         // The last life that a node can have.
-        let life = ((1 << 24) - 1) << 40;
+        let shared = NodeShared::new(verge_model::NodeKey(1), (1 << 24) - 1, <_>::default());
+        let (life, mut batch) = (shared.first_queue_seq(), Batch::new());
+        let bound = |messages_max| OutboundLimits { messages_max, bytes_max: 100_000 };
         let place = |class, lane, seq, bytes, share| {
             let order = OrderKey { lane, seq };
             Waiting { class, order, bytes, share }
@@ -450,23 +509,29 @@ mod tests {
         let mut slots = Slots::default();
         let no = SessionNo(3);
         slots.insert(no, &[&again[..], &own[..2]].concat(), life);
-        assert!(slots.push(no, &own[2], life, (5, 100_000)));
-        assert!(!slots.push(no, &own[0], life, (5, 100_000)), "one too many");
+        assert!(slots.push(no, &own[2], life, bound(5)));
+        assert!(!slots.push(no, &own[0], life, bound(5)), "one too many");
         assert!(!slots.push(
             no,
             &place(Class::Bulk, LANE_OWN, life, 40_000, false),
             life,
-            (9, 100_000)
+            bound(9)
         ));
-        assert_eq!(slots.noted(no, life).collect::<Vec<_>>(), own);
+        assert_eq!(slots.noted(no, &shared).unwrap().collect::<Vec<_>>(), own);
         assert!(!slots.is_all_noted(no));
         assert_eq!((slots.held().total(), slots.held().total_bytes()), (5, 70_031));
-        assert_eq!(slots.take(no).unwrap().messages[Class::Safety as usize], 2);
+        assert_eq!(
+            slots.take(no, &shared, &mut batch).unwrap().messages[Class::Safety as usize],
+            2
+        );
         assert_eq!(slots.held(), Held::default());
-        assert_eq!(slots.noted(no, life).next(), None);
+        assert_eq!(slots.noted(no, &shared).unwrap().next(), None);
         slots.insert(no, &own[1..2], life);
         assert!(slots.is_all_noted(no));
-        assert_eq!(slots.take(no).unwrap().bytes[Class::Safety as usize], 70_000);
+        assert_eq!(
+            slots.take(no, &shared, &mut batch).unwrap().bytes[Class::Safety as usize],
+            70_000
+        );
     }
 
     #[test]

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use verge_model::{Now, UnixMillis};
 
+use crate::own_clock::OwnClock;
+
 /// The smallest leap. Time synchronisation slews a clock by less.
 const LEAP_MIN: Duration = Duration::from_secs(10);
 
@@ -27,6 +29,9 @@ pub(in crate::shard) struct WallClock {
     /// Both clocks when they were last compared.
     seen: Option<Now>,
     leaps: Vec<Duration>,
+    /// Whether the node's doubt lasted then.
+    pub(in crate::shard) is_doubted: bool,
+    has_lead: bool,
 }
 
 impl WallClock {
@@ -39,6 +44,14 @@ impl WallClock {
             self.leaps.push(leap);
             leap
         })
+    }
+
+    /// Follows the node's doubt. Returns the lead with which that has ended, which it records as a leap.
+    pub(super) fn observe_lead(&mut self, own: &OwnClock, now: Now) -> Option<Duration> {
+        self.is_doubted = own.is_doubted(now);
+        let lead = own.lead().filter(|_| !std::mem::replace(&mut self.has_lead, true))?;
+        self.leaps.push(lead);
+        Some(lead)
     }
 
     /// Translates a time that was taken after the first `leaps_before` leaps to the present clock.

@@ -238,9 +238,11 @@ impl Shard {
         };
         let searched = self.turn.found(&mut topic.matches);
         if publish.qos != QoS::AtMostOnce
-            && self.shared.storage.is_refusing()
-            && (self.is_stored(no, &topic, publish)
-                || reading.as_ref().is_some_and(|it| it.is_warning()))
+            && (self.shared.storage.is_refusing()
+                && (self.is_stored(no, &topic, publish)
+                    || reading.as_ref().is_some_and(|it| it.is_warning()))
+                || self.shared.sql.stoppage.is_any()
+                    && self.shared.sql.stoppage.refuses(name, &topic, &self.shared))
         {
             self.planner.keep(topic);
             return self.refuse_unstored(via, publish, now);

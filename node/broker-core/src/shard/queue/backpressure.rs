@@ -19,6 +19,7 @@ use verge_mqtt_proto::{InboundPublish, QoS};
 use crate::meter::Bucket;
 use crate::pressure::Slow;
 use crate::shard::api::{ConnId, Mail, Output, SessionNo, ShardConfig, ShardIndex};
+use crate::shard::queue::give_way::GivingWay;
 use crate::shard::queue::overflow::Full;
 use crate::shard::queue::reject::may_reject;
 use crate::shard::{Session, Shard, Timer};
@@ -68,6 +69,7 @@ pub(in crate::shard) struct Holds {
     pub(in crate::shard) full: BTreeMap<SessionNo, Full>,
     /// Sessions that have reached half their bound, for the alarm.
     pub(in crate::shard) half_full: BTreeSet<SessionNo>,
+    pub(in crate::shard) giving_way: GivingWay,
     pub(in crate::shard) started_at: Millis,
     /// Whether a full queue may be a reason to refuse a PUBLISH.
     pub(in crate::shard) rejects: bool,
@@ -78,7 +80,7 @@ pub(in crate::shard) struct Holds {
 impl Holds {
     /// Nobody, on this shard.
     pub(in crate::shard) fn of(config: &ShardConfig, shared: &NodeShared) -> Self {
-        shared.custody.set_bound(config.queue_bound());
+        shared.custody.set_bound(config.queue_nominal());
         let spare = config.queue_in_memory().messages_max as u64 * SPARE_SIXTEENTHS
             / 16
             / u64::from(config.count);
@@ -93,6 +95,7 @@ impl Holds {
             held: BTreeMap::new(),
             full: BTreeMap::new(),
             half_full: BTreeSet::new(),
+            giving_way: GivingWay::default(),
             started_at: Millis(0),
             rejects: may_reject(shared),
             spare: Bucket::new(spare.saturating_mul(1_000) / longest.0, 0, Millis(0)),

@@ -94,6 +94,10 @@ impl Expiry {
         turns_before == 0
     }
 
+    pub(super) fn check_soon(&mut self, no: SessionNo, now: Millis, timers: &mut Timers) {
+        self.check_by(no, now + CHECK_SOON, timers);
+    }
+
     /// The session could not be loaded: it is checked again later.
     pub(super) fn retry(&mut self, no: SessionNo, now: Millis, timers: &mut Timers) {
         self.check_by(no, now + self.age_max.unwrap_or(DEEP_AGAIN), timers);

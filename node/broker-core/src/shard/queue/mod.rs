@@ -9,6 +9,8 @@
 //! |---|---|
 //! | `overflow` | the policies for a full queue |
 //! | `reject` | refuses publishers while a queue is full |
+//! | `give_way` | shortens the largest backlogs while the disk is scarce |
+//! | `losses` | tells a client how many messages its session has lost |
 //! | `size` | a queue's bound, and its share of memory |
 //! | `expiry` | schedules the removal of expired messages |
 //! | `backpressure` | pauses publishers while a subscriber's queue fills |
@@ -20,6 +22,8 @@
 pub(super) mod backpressure;
 pub(super) mod cleanup;
 pub(super) mod expiry;
+pub(super) mod give_way;
+mod losses;
 pub(super) mod overflow;
 pub(super) mod paging;
 pub(super) mod prefetch;
@@ -49,6 +53,9 @@ impl Shard {
     pub(in crate::shard) fn aged_timeout(&mut self, no: SessionNo, now: Now) {
         if !self.expiry.begin_check(no, now.mono, &mut self.timers) {
             return;
+        }
+        if self.shared.own_clock.is_doubted(now) {
+            return self.expiry.check_soon(no, now.mono, &mut self.timers);
         }
         if !self.wakes_for(no, now) {
             return self.expiry.retry(no, now.mono, &mut self.timers);

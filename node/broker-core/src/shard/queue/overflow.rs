@@ -8,6 +8,8 @@
 //! | is paced | `safety` messages wait in the store; for others, as below |
 //! | is absent or stuck | the new message is dropped, or the oldest of the least important |
 //!
+//! Where memory or the disk sets the bound, a message also displaces those of a lower class.
+//!
 //! Expired messages make room first. The shard looks for them at most once a second, and only *at hand*:
 //! in memory and in one page of the store. A connection that has yet to acknowledge anything may exceed its
 //! bound by the messages that backpressure could not stop.
@@ -15,14 +17,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use verge_model::{Class, Millis, Now};
+use verge_model::{Class, Millis, NodeKey, Now};
 use verge_mqtt_proto::session::{Entry, Oldest};
-use verge_mqtt_proto::session::{Outbound, Stored};
+use verge_mqtt_proto::session::{Outbound, OutboundLimits, Stored};
 
 use crate::debts;
 use crate::extension::queue::QueuePolicy;
 use crate::ledger::{DropReason, Settled};
-use crate::shard::api::{SessionNo, ShardConfig};
+use crate::shard::api::SessionNo;
 use crate::shard::queue::reject::Listed;
 use crate::shard::queue::size::{IN_MEMORY_MAX, Size};
 use crate::shard::subscribe::nearby;
@@ -67,17 +69,17 @@ impl Full {
 
 /// Whether backpressure could not have stopped this message: it was in a commit, or its
 /// publisher is at another node. Pausing that node's link would delay and reorder other clients' messages.
-fn was_under_way(session: &Session, entry: &Entry, config: &ShardConfig) -> bool {
+fn was_under_way(session: &Session, entry: &Entry, node: NodeKey, bound: OutboundLimits) -> bool {
     let (message, queue) = (&entry.message, &session.outbound);
-    let is_late = (entry.stored.is_stored() || message.id.node != config.node)
+    let is_late = (entry.stored.is_stored() || message.id.node != node)
         && message.class != Class::Safety
         && message.publisher != session.client.author();
     // Those must not keep out the others.
-    (is_late || Size::of(queue).exceeds(config.queue_bound())) && is_near_bound(queue, config)
+    (is_late || Size::of(queue).exceeds(bound)) && is_near_bound(queue, bound)
 }
 
-fn is_near_bound(queue: &Outbound, config: &ShardConfig) -> bool {
-    queue.bytes() < config.queue_bytes_max.saturating_add(UNDER_WAY_BYTES)
+fn is_near_bound(queue: &Outbound, bound: OutboundLimits) -> bool {
+    queue.bytes() < bound.bytes_max.saturating_add(UNDER_WAY_BYTES)
 }
 
 /// Whether an entry can wait in the store alone.
@@ -97,13 +99,14 @@ impl Shard {
             nearby::note_dropped((no, &entry.message), &self.shared, &mut self.timers, now);
             let settled = Settled::Dropped(DropReason::QueueFull);
             self.tally.settled(settled, &session.client, &entry.message, &self.shared);
+            session.count_losses(1, &mut self.turn.batch);
             return debts::delete(no, &entry, &mut self.turn.batch);
         }
         let (expires, size) = (entry.message.expires_at, Size::of(&session.outbound).with(&entry));
         // Segments are merged in memory.
         let is_merged = session.moving.is_importing()
             && !size.exceeds(IN_MEMORY_MAX)
-            && is_near_bound(&session.outbound, &self.config);
+            && is_near_bound(&session.outbound, self.config.queue_nominal());
         if size.exceeds(self.config.queue_in_memory())
             && !is_merged
             && can_be_stored(&entry, &self.shared)
@@ -137,16 +140,33 @@ impl Shard {
         if policy == QueuePolicy::Reject {
             self.list(no, now);
         } else if !self.may_exceed(no, entry, now) {
-            return policy == QueuePolicy::DropOldest && self.displace(no, entry, now);
+            return (policy == QueuePolicy::DropOldest || self.outranks_some(no, entry))
+                && self.displace(no, entry, now);
         }
         self.holds.note_queued(no);
         true
     }
 
+    /// Whether only memory or the disk keeps an entry out, while the queue has some of a lower class.
+    fn outranks_some(&self, no: SessionNo, entry: &Entry) -> bool {
+        let Some(queue) = self.sessions.get(&no).map(|session| &session.outbound) else {
+            return false;
+        };
+        let has_lower = || {
+            queue
+                .held()
+                .messages
+                .iter()
+                .skip(entry.message.class as usize + 1)
+                .any(|count| *count > 0)
+        };
+        !Size::of(queue).with(entry).exceeds(self.config.queue_bound()) && has_lower()
+    }
+
     /// Whether a full queue takes this message, because its client is catching up or about to.
     fn may_exceed(&mut self, no: SessionNo, entry: &Entry, now: Now) -> bool {
         let Some(session) = self.sessions.get(&no) else { return false };
-        let is_paced = self.is_paced(session);
+        let (is_paced, bound) = (self.is_paced(session), self.queue_bound());
         if is_paced && entry.message.class != Class::Safety {
             return false;
         }
@@ -161,13 +181,14 @@ impl Shard {
         let was_connected = left_at.is_some_and(|at| now.wall.since(at) <= uptime + CLOCKS_APART);
         let was_interrupted = uptime < STUCK
             && no.0 < self.shared.life_floor()
-            && (Size::of(queue).exceeds(self.config.queue_bound())
+            && (Size::of(queue).exceeds(bound)
                 || was_connected && entry.message.id.node != self.config.node);
         let is_redirected = session.conn.is_none() && self.holds.is_redirected(no, now.mono);
         // No publisher waits for a paced session, so its queue can be full before its first acknowledgement.
-        let is_unstopped = is_paced && is_near_bound(queue, &self.config);
+        let is_unstopped = is_paced && is_near_bound(queue, bound);
         if is_acknowledging || is_held_back || was_interrupted || is_redirected || is_unstopped {
-            return can_be_stored(entry, &self.shared) || is_near_bound(queue, &self.config);
+            return can_be_stored(entry, &self.shared)
+                || is_near_bound(queue, self.config.queue_nominal());
         }
         let is_reconnecting = session.pending.is_some()
             || entry.message.id.node != self.config.node && self.holds.is_expected(no, now.mono);
@@ -175,7 +196,8 @@ impl Shard {
             && !self.is_slow(no)
             && !self.config.terms.publisher_hold_max.is_zero()
             && !self.shared.memory.is_full();
-        (self.holds.is_awaited(no) || is_excused) && was_under_way(session, entry, &self.config)
+        (self.holds.is_awaited(no) || is_excused)
+            && was_under_way(session, entry, self.config.node, bound)
     }
 
     pub(in crate::shard) fn policy_of(&self, no: SessionNo, entry: &Entry) -> QueuePolicy {
@@ -192,8 +214,11 @@ impl Shard {
 
     /// Whether an entry is within the bound, once expired messages have made room.
     fn fits(&mut self, no: SessionNo, entry: &Entry, now: Now) -> bool {
-        let fits =
-            |shard: &Self| !shard.queue_size(no).with(entry).exceeds(shard.config.queue_bound());
+        let bound = match can_be_stored(entry, &self.shared) {
+            true => self.queue_bound(),
+            false => self.config.queue_nominal(),
+        };
+        let fits = |shard: &Self| !shard.queue_size(no).with(entry).exceeds(bound);
         if fits(self) {
             return true;
         }
@@ -235,22 +260,36 @@ impl Shard {
                 || self.shared.is_too_old(queues, entry, now)
         };
         let dead = session.outbound.take_dead(is_dead);
-        for entry in &dead {
-            let settled = match self.shared.own_clock.is_expired(&entry.message, now) {
-                true => Settled::Expired,
-                false => Settled::Dropped(DropReason::TooOld),
-            };
-            nearby::note_dropped((no, &entry.message), &self.shared, &mut self.timers, now);
-            self.settle(no, entry, settled, now);
-        }
+        dead.iter().for_each(|entry| self.drop_queued(no, entry, DropReason::TooOld, now));
         dead.len()
+    }
+
+    /// Settles an entry that was taken out of its queue: as expired if it has, or else as lost.
+    pub(super) fn drop_queued(
+        &mut self,
+        no: SessionNo,
+        entry: &Entry,
+        reason: DropReason,
+        now: Now,
+    ) {
+        let is_expired = self.shared.own_clock.is_expired(&entry.message, now);
+        nearby::note_dropped((no, &entry.message), &self.shared, &mut self.timers, now);
+        self.settle(
+            no,
+            entry,
+            if is_expired { Settled::Expired } else { Settled::Dropped(reason) },
+            now,
+        );
+        if let Some(session) = self.sessions.get_mut(&no).filter(|_| !is_expired) {
+            session.count_losses(1, &mut self.turn.batch);
+        }
     }
 
     /// Makes room for an entry by dropping the oldest that are no more important. A queue that is beyond
     /// its bound keeps its size.
     fn displace(&mut self, no: SessionNo, entry: &Entry, now: Now) -> bool {
         let (class, bytes) = (entry.message.class, entry.message.queue_bytes());
-        let limits = self.queue_size(no).or_limits(self.config.queue_bound());
+        let limits = self.queue_size(no).or_limits(self.queue_bound());
         for _ in 0..DISPLACED_MAX {
             let Some(queue) = self.sessions.get_mut(&no).map(|it| &mut *it.outbound) else { break };
             if !Size::of(queue).with(entry).exceeds(limits) {
@@ -260,19 +299,7 @@ impl Shard {
                 break;
             }
             match queue.take_oldest(class, AT_HAND) {
-                Oldest::Entry(oldest) => {
-                    let settled = match self.shared.own_clock.is_expired(&oldest.message, now) {
-                        true => Settled::Expired,
-                        false => Settled::Dropped(DropReason::Displaced),
-                    };
-                    nearby::note_dropped(
-                        (no, &oldest.message),
-                        &self.shared,
-                        &mut self.timers,
-                        now,
-                    );
-                    self.settle(no, &oldest, settled, now);
-                }
+                Oldest::Entry(oldest) => self.drop_queued(no, &oldest, DropReason::Displaced, now),
                 Oldest::Away(wanted) if self.fetch(no, &wanted, now) => {}
                 Oldest::Away(_) | Oldest::None => break,
             }
@@ -282,7 +309,7 @@ impl Shard {
 
     /// Raises the alarm for a queue that has reached half its bound.
     pub(in crate::shard) fn note_grown(&mut self, no: SessionNo) {
-        if self.queue_size(no).reaches_half_of(self.config.queue_bound())
+        if self.queue_size(no).reaches_half_of(self.queue_bound())
             && self.holds.half_full.insert(no)
         {
             self.shared.router.pressure().half_full.fetch_add(1, Ordering::Relaxed);
@@ -292,14 +319,21 @@ impl Shard {
     /// Only progress takes a queue beyond its bound, so a session that arrives with such a queue was making some.
     pub(in crate::shard) fn note_backlog(&mut self, no: SessionNo, now: Now) {
         self.note_grown(no);
-        if self.queue_size(no).exceeds(self.config.queue_bound()) {
+        if self.queue_size(no).exceeds(self.queue_bound()) {
             self.holds.full.entry(no).or_default().progress_until = now.mono + STUCK;
+        }
+    }
+
+    /// The bound has changed.
+    pub(in crate::shard) fn review_full_queues(&mut self) {
+        for no in Vec::from_iter(self.holds.full.keys().chain(&self.holds.half_full).copied()) {
+            self.note_room(no);
         }
     }
 
     /// A session is owed less than before, ended, or is not in memory any more.
     pub(in crate::shard) fn note_room(&mut self, no: SessionNo) {
-        let (size, bound) = (self.queue_size(no), self.config.queue_bound());
+        let (size, bound) = (self.queue_size(no), self.queue_bound());
         if !size.reaches_half_of(bound) && self.holds.half_full.remove(&no) {
             self.shared.router.pressure().half_full.fetch_sub(1, Ordering::Relaxed);
         }

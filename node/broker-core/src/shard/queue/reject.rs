@@ -68,7 +68,7 @@ fn markers(session: &Session, policy: QueuePolicy, shared: &NodeShared) -> Vec<M
 impl Shard {
     /// A session was owed more: if its queue is full now, publishers may have to know.
     pub(in crate::shard) fn note_full(&mut self, no: SessionNo, now: Now) {
-        if self.holds.rejects && self.queue_size(no).reaches(self.config.queue_bound()) {
+        if self.holds.rejects && self.queue_size(no).reaches(self.queue_bound()) {
             self.list(no, now);
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! While this node was slow or cut off, the client may have been connected at another one, which
 //! still needs the queue and the list of completed messages. The session waits for an answer, or for
-//! that node, for at most `handover.doubt_max`.
+//! that node, for at most `handover.doubt_max`. It also waits while the node [doubts its clock](crate::own_clock).
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_model::{ClientKey, Millis, Now};
 
 use crate::ledger::Settled;
+use crate::own_clock::LEAD_MIN;
 use crate::shard::Shard;
 use crate::shard::api::{Answered, SessionNo};
 use crate::shard::registry::lookup::Lookup;
@@ -35,6 +36,10 @@ impl Shard {
     pub(in crate::shard) fn puts_off_expiry(&mut self, no: SessionNo, now: Now) -> bool {
         let session = self.sessions.get_mut(&no).filter(|it| it.entry.is_some());
         let Some(session) = session else { return false };
+        if self.wall_clock.is_doubted && session.overdue(now) >= Some(LEAD_MIN) {
+            session.expires_due = (now.mono + ASK_AGAIN).into();
+            return true;
+        }
         let left = session.overdue(now).map(|it| self.shared.doubt.limit.saturating_sub(it));
         let Some(left) = left.filter(|left| !left.is_zero()) else { return false };
         let is_claimed = session.is_sealed() || session.moving.superseded().is_some();

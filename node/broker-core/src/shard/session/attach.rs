@@ -5,7 +5,7 @@ use std::sync::Arc;
 use verge_access::password::scram::METHOD;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_model::Now;
-use verge_model::wire::TOKEN;
+use verge_model::wire::{DROPPED, TOKEN};
 use verge_mqtt_proto::session::Will;
 use verge_mqtt_proto::topic::alias::OutboundAliases;
 use verge_mqtt_proto::{Connack, ConnackProperties, Granted, QoS, UserProperties};
@@ -118,7 +118,11 @@ impl Shard {
         let token = moves.then(|| roaming_token::write(&session.client, session.claim));
         let unheard = session.moving.note_connack();
         let token = token.as_deref().map(|token| (TOKEN, token));
-        let said: Vec<_> = token.into_iter().chain(unheard.then_some(WITHOUT_OWNER)).collect();
+        let losses =
+            Some(session.extras.losses()).filter(|count| *count > 0).map(|count| count.to_string());
+        let losses = losses.as_deref().map(|count| (DROPPED, count));
+        let said: Vec<_> =
+            token.into_iter().chain(unheard.then_some(WITHOUT_OWNER)).chain(losses).collect();
         let properties = ConnackProperties {
             user_properties: UserProperties::from_pairs(&said),
             authentication_method: answer.as_ref().map(|_| METHOD),
@@ -136,6 +140,7 @@ impl Shard {
         if !conn.write_connack(Connack::accepted(session_present, properties)) {
             return self.refuse_unsayable(id, no, now);
         }
+        session.clear_losses(&mut self.turn.batch);
         conn.machine.accept(Granted { server_keep_alive }, now.mono);
         let aliases =
             conn.machine.client_topic_alias_maximum().min(config.terms.topic_alias_maximum_out);

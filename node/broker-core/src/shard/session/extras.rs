@@ -16,6 +16,8 @@ pub(in crate::shard) struct Parts {
     pub(super) settled: VecDeque<(UnixMillis, MessageId)>,
     pub(in crate::shard) selections: Option<Box<Selections>>,
     pub(in crate::shard) commands: Option<Box<SentCommands>>,
+    /// Messages that its queue has dropped since the last CONNACK.
+    pub(in crate::shard) losses: u64,
 }
 
 impl Extras {
@@ -34,6 +36,11 @@ impl Extras {
         self.0.as_ref()?.commands.as_deref()
     }
 
+    #[inline]
+    pub(in crate::shard) fn losses(&self) -> u64 {
+        self.0.as_ref().map_or(0, |parts| parts.losses)
+    }
+
     /// [`Self::shrink`] follows if a part is emptied.
     #[inline]
     pub(in crate::shard) fn change(&mut self) -> &mut Parts {
@@ -43,6 +50,8 @@ impl Extras {
     pub(in crate::shard) fn shrink(&mut self) {
         let Some(parts) = self.0.as_mut().filter(|parts| parts.settled.is_empty()) else { return };
         parts.settled = VecDeque::new();
-        self.0.take_if(|parts| parts.selections.is_none() && parts.commands.is_none());
+        self.0.take_if(|parts| {
+            parts.selections.is_none() && parts.commands.is_none() && parts.losses == 0
+        });
     }
 }

@@ -66,6 +66,7 @@ impl Session {
         batch.delete_session_rows(self.no.0);
         self.delete_timer(batch);
         self.delete_commands(batch);
+        self.delete_losses(batch);
         self.delete_selections(batch);
         if self.stored.named {
             batch.delete_open(&self.client);

@@ -46,7 +46,7 @@ pub(in crate::shard) enum Effect {
     /// Send a frame to another node.
     Handover { to: NodeKey, frame: Bytes },
     /// Send a header, with the ends of the outbox streams that have rows of its client.
-    Header { to: NodeKey, frame: Box<(Bytes, verge_broker_types::row_marks::Author)> },
+    Header { to: NodeKey, frame: Box<crate::shard::handover::header::Unfinished> },
     /// A sealed log may be given: what its client published here is elsewhere too.
     Vouch(SessionNo),
     /// What is in flight may be sent again: its packet ids are elsewhere too.
@@ -65,6 +65,8 @@ pub(in crate::shard) enum Effect {
     EntriesStored { session: SessionNo, fragment: Claim },
     /// Let these sessions leave memory: all that was written of them before can be read.
     Leave(Vec<SessionNo>),
+    /// The positions that were spilled under this number can be read.
+    Spilled(SessionNo, u64),
     /// Forget that a session was here: its rows are gone.
     Gone(SessionNo),
     /// Tell those that keep a client's Will that it is over.
@@ -138,6 +140,7 @@ impl Effect {
             | Self::HeaderStored { .. }
             | Self::EntriesStored { .. }
             | Self::Leave(_)
+            | Self::Spilled(..)
             | Self::Gone(_)
             | Self::WillOver(_)
             | Self::WillPublished(_)
