@@ -46,8 +46,8 @@ if [ "${#typed[@]}" -gt 0 ]; then
     pypi_tool "$mypy" --strict --cache-dir=/dev/null "${typed[@]}"
     # The checker imports tests/interop/harness.py, which has no annotations.
     MYPYPATH=tests/interop pypi_tool "$mypy" --strict --cache-dir=/dev/null --follow-imports=silent tests/checker
-    pypi_tool "$mypy" --strict --cache-dir=/dev/null --follow-imports=silent \
-        --allow-untyped-calls tests/deploy/doors.py
+    MYPYPATH=tests:tests/interop pypi_tool "$mypy" --strict --cache-dir=/dev/null --follow-imports=silent \
+        --allow-untyped-calls tests/deploy/{doors,power,shipped}.py
 fi
 
 VERGE_NPM_DIR="$(tests/dashboard/packages.sh "$build_dir")"
