@@ -1,7 +1,8 @@
 //! What orders the rows of a client that moves (`docs/adr/0038-order-of-rows.md`).
 //!
 //! The marks follow the [`RowSource`](crate::rules::RowSource) in a row's `client_id`, behind a tab:
-//! `ORDER[,AUTHOR[,NODE,SEQ]][;UNDEFINED]`. `ORDER` is relative to the row's time, so most rows need no marks.
+//! `ORDER[,AUTHOR[,NODE,SEQ[,REACH]]][;UNDEFINED]`, where a field before the last may be empty.
+//! `ORDER` is relative to the row's time, so most rows need no marks.
 
 use std::sync::Arc;
 
@@ -32,6 +33,8 @@ pub struct RowMarks {
     pub after: Option<Position>,
     /// The fields that were undefined before they were stored as null, a bit for each.
     pub undefined: u64,
+    /// For a window, by how many milliseconds its inputs can precede the row. An erasure since then keeps the row out.
+    pub reach_ms: u64,
 }
 
 /// Corrects the order of the rows that a node has made before it knew the clock of any other.
@@ -97,7 +100,9 @@ impl RowMarks {
         let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
         let author = number().map(|it| Author(it as u32));
         let after = number().zip(number()).map(|(node, seq)| Position { node: NodeKey(node), seq });
-        Self { order: micros(made_at).saturating_add_signed(lead), author, after, undefined }
+        let (order, reach_ms) =
+            (micros(made_at).saturating_add_signed(lead), number().unwrap_or(0));
+        Self { order, author, after, undefined, reach_ms }
     }
 
     /// The `client_id` of a row with this source.
@@ -105,12 +110,19 @@ impl RowMarks {
     pub fn behind(self, source: Arc<str>, made_at: UnixMillis) -> Arc<str> {
         let lead = self.order.wrapping_sub(micros(made_at)).cast_signed();
         let text = match (self.author, self.after) {
-            (None, _) if lead == 0 && self.undefined == 0 => return source,
+            (None, _) if lead == 0 && self.undefined == 0 && self.reach_ms == 0 => return source,
             (None, _) => format!("{source}{SEPARATOR}{lead}"),
             (Some(Author(author)), None) => format!("{source}{SEPARATOR}{lead},{author:x}"),
             (Some(Author(author)), Some(Position { node: NodeKey(node), seq })) => {
                 format!("{source}{SEPARATOR}{lead},{author:x},{node:x},{seq:x}")
             }
+        };
+        let text = match self.reach_ms {
+            0 => text,
+            reach => format!(
+                "{text}{}{reach:x}",
+                ",".repeat(4 - text[source.len()..].matches(',').count())
+            ),
         };
         if self.undefined == 0 { text } else { format!("{text};{:x}", self.undefined) }.into()
     }
@@ -141,8 +153,8 @@ mod tests {
         for (order, author, after) in
             [(5_000, None, None), (7, None, None), (5_001, author, None), (5_000, author, after)]
         {
-            let marks = RowMarks { order, author, after, undefined: 0 };
-            let lacking = RowMarks { undefined: 0x12, ..marks };
+            let marks = RowMarks { order, author, after, ..RowMarks::default() };
+            let lacking = RowMarks { undefined: 0x12, reach_ms: 20_000, ..marks };
             assert_eq!(RowMarks::parse(&lacking.behind(source.into(), at), at), lacking);
             let text = marks.behind(source.into(), at);
             assert_eq!(RowMarks::parse(&text, at), marks);

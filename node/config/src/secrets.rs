@@ -136,7 +136,8 @@ fn of_pair(name: &str, value: &str) -> Option<Secrecy> {
 }
 
 /// Whether it is long, and has a long run of letters and digits with both.
-fn looks_random(text: &str) -> bool {
+#[must_use]
+pub fn looks_random(text: &str) -> bool {
     let is_mixed = |run: &str| {
         run.contains(|ch: char| ch.is_ascii_digit()) && run.contains(char::is_alphabetic)
     };

@@ -130,6 +130,13 @@ impl Query {
         Some((now + window.step - late) / window.step * window.step + late)
     }
 
+    /// The start of the earliest step that has inputs in an open window.
+    #[must_use]
+    pub fn open_since(&self) -> Option<u64> {
+        let step = self.statement.window.as_ref()?.step;
+        Some(self.windows.lock().first_end()?.saturating_sub(step))
+    }
+
     /// Closes the windows that have ended at `now`. Returns a row, or its error, for each key.
     #[must_use]
     pub fn close(&self, now: u64) -> Vec<Result<Map>> {

@@ -18,6 +18,10 @@ pub(super) enum Fault {
         "auth.chain: one certificate would open both {0} and {1}: give each tenant a certificate link whose ca_file has only that tenant's CA, or both the same realm"
     )]
     Shared(String, String),
+    #[error(
+        "listeners: {0} admits the certificates of several realms, and those of link {1} also open the mountpoint {2}: name only its tenant's link in each listener's auth"
+    )]
+    Mountpoints(String, String, String),
 }
 
 /// A CA's certificate, as far as it tells who may issue under it.
@@ -51,7 +55,24 @@ pub(super) fn check(config: &Config) -> Result<(), Fault> {
             return Err(Fault::Shared(other.to_string(), one.to_string()));
         }
     }
-    Ok(())
+    entrances.iter().try_for_each(|one| check_mountpoint(one, &entrances))
+}
+
+/// Refuses a fixed mountpoint that several tenants share, while one of them has another.
+fn check_mountpoint(one: &Entrance<'_>, all: &[Entrance<'_>]) -> Result<(), Fault> {
+    let Some((link, mountpoint)) = one.link.zip(one.fixed_mountpoint()) else { return Ok(()) };
+    let is_shared = all.iter().any(|other| {
+        other.fixed_mountpoint() == Some(mountpoint) && other.tenant() != one.tenant()
+    });
+    let of_tenant = all.iter().filter(|other| is_shared && other.tenant() == one.tenant());
+    match of_tenant.filter_map(Entrance::fixed_mountpoint).find(|other| *other != mountpoint) {
+        Some(other) => Err(Fault::Mountpoints(
+            one.listener.url.0.to_string(),
+            link.name().to_owned(),
+            other.to_owned(),
+        )),
+        None => Ok(()),
+    }
 }
 
 fn entrances<'a>(config: &'a Config, listener: &'a ListenerSection) -> Vec<Entrance<'a>> {
@@ -103,6 +124,10 @@ impl Authority {
 }
 
 impl Entrance<'_> {
+    fn fixed_mountpoint(&self) -> Option<&str> {
+        self.listener.mountpoint.as_deref().filter(|mountpoint| !mountpoint.contains("${"))
+    }
+
     /// The realm that its link names, or else its mountpoint.
     fn tenant(&self) -> Option<&str> {
         let realm = self.link.and_then(|link| link.realm.as_deref());

@@ -54,7 +54,7 @@ use axum::extract::rejection::JsonRejection;
 use axum::extract::{FromRequest, Request, State};
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Json, Router};
 use tokio::sync::{oneshot, watch};
 use utoipa_axum::router::OpenApiRouter;
@@ -148,6 +148,7 @@ pub fn routes(admin: Arc<Admin>) -> Router {
         .layer(from_fn_with_state(Arc::clone(&admin), catch_up::retry_if_behind))
         .layer(from_fn_with_state(Arc::clone(&admin), mesh_wide::route_to_issuer))
         .layer(from_fn_with_state(Arc::clone(&admin), mesh_wide::route_by_node))
+        .route(access::amend::STAMP_PATH, post(access::amend::stamp))
         .route("/openapi.json", get(async || Json(openapi::document())))
         .route("/", get(dashboard::file))
         .route("/assets/{*path}", get(dashboard::file))

@@ -79,6 +79,19 @@ impl Admin {
         self.publish_signed(blocking(move || settings.sign_within(changes, max)).await?).await
     }
 
+    /// The same for a change that is made of the value with the stamp `base`. It is left out if that is replaced.
+    pub(super) async fn issue_amendment(&self, change: Change, base: u64) -> Result<(), ApiError> {
+        if let Some(permits) = self.permits_ahead_of(std::slice::from_ref(&change)) {
+            self.issue(vec![permits]).await?;
+        }
+        let (settings, key) = (Arc::clone(&self.settings), change.0.clone());
+        let signed = blocking(move || settings.sign_amendment(change, base)).await?;
+        match self.settings.stamp(&key) == Some(base) {
+            true => self.publish_signed(signed).await,
+            false => Ok(()),
+        }
+    }
+
     /// Stores settings that this node has signed, and puts them into force.
     pub(super) async fn publish_signed(
         &self,

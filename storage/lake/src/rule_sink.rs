@@ -70,6 +70,7 @@ impl Delta {
         &self,
         mut table: Locked,
         batch: &RecordBatch,
+        reaches: &[u64],
         progress: &[Progress],
     ) -> Result<(), Failure> {
         let marks = BTreeMap::from_iter(progress.iter().map(|it| (app_id(&it.log), it.last)));
@@ -79,7 +80,8 @@ impl Delta {
                     return Err(Failure::overtaken());
                 }
             }
-            match table.append_batch(batch, &marks).await {
+            let admitted = table.without_erased(batch, reaches)?;
+            match table.append_batch(&admitted, &marks).await {
                 Err(TableError::Conflict) => drop(table),
                 files => {
                     self.tables.handle_written(&self.name, files?);
@@ -179,7 +181,8 @@ impl Sink for Delta {
             table = self.lock().await?;
         }
         let batch = RecordBatch::try_from_iter(arrays).map_err(crate::table::failed)?;
-        self.append(table, &batch, progress).await
+        let reaches = Vec::from_iter(rows.iter().map(|row| row.reach_ms));
+        self.append(table, &batch, &reaches, progress).await
     }
 }
 

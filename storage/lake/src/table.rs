@@ -115,6 +115,18 @@ impl Table {
         self.erased = Some((erased, layout));
     }
 
+    /// Leaves out the rows of windows that were open at an erasure, which [`Self::append_batch`] takes for newer.
+    pub(crate) fn without_erased(
+        &self,
+        batch: &RecordBatch,
+        reaches: &[u64],
+    ) -> Result<RecordBatch, TableError> {
+        match self.erased.as_ref().filter(|_| reaches.iter().any(|reach| *reach > 0)) {
+            Some((erased, layout)) => erased.admitted(batch, *layout, reaches),
+            None => Ok(batch.clone()),
+        }
+    }
+
     pub(crate) fn shape(&self) -> Shape {
         Shape::of(&self.metadata)
     }
@@ -155,7 +167,7 @@ impl Table {
         let admitted = self
             .erased
             .as_ref()
-            .map(|(erased, layout)| erased.admitted(batch, *layout))
+            .map(|(erased, layout)| erased.admitted(batch, *layout, &[]))
             .transpose()?;
         let written = self.write_files(admitted.as_ref().unwrap_or(batch)).await;
         self.stale |= written.is_err();

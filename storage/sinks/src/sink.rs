@@ -81,13 +81,15 @@ pub struct Row {
     packed: Bytes,
     /// The trace of its message.
     pub trace: Option<TraceParent>,
+    /// For a window, by how many milliseconds its inputs can precede it.
+    pub reach_ms: u64,
 }
 
 impl Row {
     /// A row without a trace.
     #[must_use]
     pub fn new((log, log_id): (usize, Arc<str>), seq: u64, nanos: u64, packed: Bytes) -> Self {
-        Self { log, log_id, seq, nanos, packed, trace: None }
+        Self { log, log_id, seq, nanos, packed, trace: None, reach_ms: 0 }
     }
 
     /// Its fields, as a map.

@@ -154,3 +154,40 @@ fn security_additions_at_two_issuers_remove_none_of_each_other() {
     one.start();
     assert_eq!(add(&one, "late"), 409);
 }
+
+#[test]
+fn security_a_change_at_an_issuer_that_lags_restores_nothing() {
+    let site = Site::new();
+    let one = member(&site, "one", "one,two", &[]);
+    let two = member(&site, "two", "one,two", &[&one]);
+    linked(&[&one, &two]);
+    let rule = |topic: &str| json!([{"permission": "allow", "action": "all", "topic": topic}]);
+    until("both have caught up", || {
+        [&one, &two].iter().all(|node| node.send("POST", "/api/v1/acl/all", &rule("first")) == 200)
+    });
+    for name in ["changed", "deleted"] {
+        add_user(&one, name, &[]);
+        admitted(&two, name);
+    }
+    two.signal("STOP");
+    assert_eq!(one.send("PUT", "/api/v1/users/changed", &json!({"password": "new"})), 200);
+    one.ctl(["users", "delete", "deleted"]);
+    assert_eq!(one.send("POST", "/api/v1/acl/all", &rule("a")), 200);
+    std::thread::scope(|threads| {
+        for path in ["/api/v1/users/changed", "/api/v1/users/deleted"] {
+            let two = &two;
+            threads.spawn(move || assert_eq!(two.send("PUT", path, &json!({"roles": ["r"]})), 200));
+        }
+        threads.spawn(|| assert_eq!(two.send("POST", "/api/v1/acl/all", &rule("b")), 200));
+        crate::time::pause(crate::time::millis(200));
+        two.signal("CONT");
+    });
+    for node in [&one, &two] {
+        until("it has all changes", || {
+            node.list("users").iter().all(|user| user["roles"] == json!(["r"]))
+                && node.list("acl")[0]["rules"].as_array().unwrap().len() == 3
+        });
+        assert!(["changed", "deleted"].iter().all(|name| refusal(node, name, "right").is_some()));
+        assert!(refusal(node, "changed", "new").is_none());
+    }
+}

@@ -29,7 +29,7 @@ fn security_a_tenants_certificate_opens_only_its_own_listener() {
     let cas =
         TENANTS.map(|tenant| fs::read_to_string(site.path(&format!("{tenant}/ca.pem"))).unwrap());
     fs::write(site.path("both.pem"), cas.concat()).unwrap();
-    let node = |client_ca: &str, bound: &[&str]| {
+    let toml = |client_ca: &str, bound: &[&str]| {
         let mut toml =
             format!("[tls]\nclient_ca = '{client_ca}'\nclient_certificate = 'required'\n");
         for (tenant, port) in TENANTS.iter().zip(ports) {
@@ -41,8 +41,14 @@ fn security_a_tenants_certificate_opens_only_its_own_listener() {
                 toml += &format!("ca_file = '{tenant}/ca.pem'\n");
             }
         }
-        server.given_to(site.configured("tenants", ports[0], &toml))
+        toml
     };
+    let with = |toml: &str| server.given_to(site.configured("tenants", ports[0], toml));
+    let node = |client_ca: &str, bound: &[&str]| with(&toml(client_ca, bound));
+    let mounted = toml("both.pem", &TENANTS)
+        .replace("auth = ['north']", "auth = ['north']\nmountpoint = 'north/'")
+        .replace("auth = ['south']", "mountpoint = 'south/'");
+    assert!(with(&mounted).refuses_to_start().contains("also open the mountpoint north/"));
     assert!(node("both.pem", &[]).refuses_to_start().contains("ca_file"));
     assert!(node("both.pem", &["north"]).refuses_to_start().contains("would open both"));
     assert!(node("north/ca.pem", &TENANTS).refuses_to_start().contains("tls.client_ca"));

@@ -268,6 +268,9 @@ fn a_unit_refuses_a_subscription_that_it_would_not_be_sent_until_its_grant_cover
         [ReasonCode::NotAuthorized, ReasonCode::GrantedQos1, ReasonCode::GrantedQos1]
     );
     assert!(unit.log().contains("grant the unit --subscribe"));
+    let test =
+        serde_json::json!({"username": "board", "action": "subscribe", "topic": "car/+/state"});
+    assert_eq!(desk.post("/api/v1/auth/test?node=unit", &test)["authorization"]["result"], "deny");
     assert!(
         desk.ctl_refuses(["grants", "set", "unit", "--subscribe", "$share/g/a"])
             .contains("plain filters")

@@ -127,3 +127,28 @@ fn security_a_vehicle_goes_by_its_name_and_its_backlog_stays_out() {
     );
     assert_eq!(rows(&site, "SELECT DISTINCT clientid FROM t"), json!([{"clientid": "car-8"}]));
 }
+
+#[test]
+fn security_an_erased_vehicle_does_not_return_with_a_window() {
+    let site = Site::new();
+    let sql = "SELECT clientid, count(*) AS n FROM 'up' GROUP BY clientid, sliding('6s', '2s')";
+    let rules = rule("r", sql, "{ type = 'sink', name = 'out' }");
+    let node = configured(&site, site.mesh_node("origin", "rsu", &[]), &rules)
+        .with(["uplink.linger=20ms"])
+        .started();
+    let sink = "[[sinks]]\nname = 'out'\ntype = 'delta'\ntable = 't'\nlinger = '200ms'";
+    let mut cloud = configured(&site, site.cloud("cloud", &[&node]), sink).started();
+    let clients =
+        || rows(&site, "SELECT clientid, count(*) AS n FROM t GROUP BY clientid ORDER BY clientid");
+    send(&mut connected(&node, "car-7"), "up", &json!({}));
+    until("the first window is stored", || clients()[0]["clientid"] == "car-7");
+    cloud.terminate();
+    for name in ["car-7", "car-8"] {
+        send(&mut connected(&node, name), "up", &json!({}));
+    }
+    output_of(&mut site.verge_cloud(["erase", "--lake", "lake", "--name", "car-7"]));
+    cloud.start();
+    until("only the other's windows are stored", || {
+        clients() == json!([{"clientid": "car-8", "n": 3}])
+    });
+}

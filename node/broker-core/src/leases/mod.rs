@@ -108,6 +108,18 @@ impl NodeShared {
         !rights.serves(asked, &rights::granted(self, self.node))
     }
 
+    /// Whether this node would refuse a permitted subscription for its leases.
+    #[must_use]
+    pub fn refuses_for_lease(&self, client: &ClientKey, mountpoint: &str, filter: &str) -> bool {
+        let asked = Subscription {
+            client,
+            mountpoint,
+            has_own_rights: false,
+            filter: FilterParts::of(filter),
+        };
+        self.leases_max().is_some() && self.exceeds_lease(asked)
+    }
+
     /// Whether this leaf's servers would withhold messages that the name of an absent client is permitted.
     pub(crate) fn would_miss(&self, client: &ClientKey, filters: &[String]) -> bool {
         let rights = self.leases.table().rights.current(self);

@@ -18,6 +18,8 @@ pub(super) struct Marking {
     marks: Option<RowMarks>,
     /// The rows of a `FOREACH` share their `client_id`.
     last: Option<Last>,
+    /// Of the windows that are being closed.
+    pub(super) reach_ms: u64,
 }
 
 struct Last {
@@ -65,8 +67,8 @@ impl Marking {
             RowMarks { order, author: Some(author), ..RowMarks::default() }
         });
         marks.author.take_if(|_| !to.text().starts_with(Destination::WEBHOOK));
-        if undefined != 0 && to.text().starts_with(Destination::SINK) {
-            marks.undefined = undefined;
+        if to.is_sink() {
+            (marks.undefined, marks.reach_ms) = (undefined, self.reach_ms);
         }
         let client_id = marks.behind(source.text(), now.wall);
         self.last =

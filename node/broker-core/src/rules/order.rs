@@ -93,7 +93,7 @@ fn add_barriers(
         let to = active.rules.destination(stream).filter(is_ordered);
         let Some((to, after)) = to.zip(end_of(stream)) else { continue };
         let order = shared.sql.clock.next(author, now);
-        let marks = RowMarks { order, author: Some(author), after: Some(after), undefined: 0 };
+        let marks = RowMarks { order, author: Some(author), after: Some(after), ..<_>::default() };
         let record = OutboxRecord {
             id: shared.next_message_id(),
             published_at: now.wall,

@@ -253,6 +253,8 @@ impl<'a> Run<'a> {
     /// Runs the actions of the windows that have ended.
     pub(crate) fn close_windows(&mut self) {
         for rule in self.active.rules.rules() {
+            self.rows.reach_ms =
+                rule.query().open_since().map_or(0, |since| self.now.wall.0.saturating_sub(since));
             let Work { effects, entries, .. } = rule.close_windows(self.now.wall.0);
             self.store_windows(rule, entries);
             for planned in effects {

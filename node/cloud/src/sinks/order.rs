@@ -237,7 +237,7 @@ mod tests {
                 order: text.parse().unwrap_or(0),
                 author: Some(Author(1)),
                 after,
-                undefined: 0,
+                ..<_>::default()
             };
             let (id, published_at) =
                 (MessageId { node: NodeKey(node), incarnation: 1, seq }, UnixMillis(0));

@@ -273,10 +273,10 @@ impl Writer {
         let nanos = nanos_of(record.published_at, stream.stream.log_id, seq);
         let trace = RowSource::parse(&record.client_id).trace;
         let mut row = Row::new((log, Arc::clone(log_id)), seq, nanos, record.payload.clone());
-        row.trace = trace;
+        let marks = RowMarks::parse(&record.client_id, record.published_at);
+        (row.trace, row.reach_ms) = (trace, marks.reach_ms);
         if let Some(name) = &self.value_field
-            && let undefined @ 1.. =
-                RowMarks::parse(&record.client_id, record.published_at).undefined
+            && let undefined @ 1.. = marks.undefined
         {
             row.remove_if_undefined(name, undefined);
         }

@@ -161,6 +161,11 @@ impl Groups {
         self.closed
     }
 
+    /// The end of the earliest pane.
+    pub(super) fn first_end(&self) -> Option<u64> {
+        self.panes.values().filter_map(|panes| Some(panes.front()?.end)).min()
+    }
+
     /// The end of the latest pane, or 0.
     pub(super) fn last_end(&self) -> u64 {
         self.panes.values().filter_map(|panes| Some(panes.back()?.end)).max().unwrap_or(0)

@@ -135,6 +135,10 @@ impl Windows {
         closed
     }
 
+    pub(crate) fn first_end(&self) -> Option<u64> {
+        self.groups.first_end()
+    }
+
     /// Stores all windows in place of the entries so far.
     pub(crate) fn snapshot(&mut self, entries: &mut Vec<Entry>) {
         let first = || Journal {

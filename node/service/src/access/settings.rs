@@ -147,6 +147,12 @@ impl Settings {
         self.known.lock().keys.get(key).is_some_and(|(_, is_set)| *is_set)
     }
 
+    /// The stamp of a key's value or removal.
+    #[must_use]
+    pub fn stamp(&self, key: &str) -> Option<u64> {
+        self.known.lock().keys.get(key).map(|(stamp, _)| *stamp)
+    }
+
     /// The stamp of a key's removal, while it has no value.
     #[must_use]
     pub fn removed_at(&self, key: &str) -> Option<u64> {
@@ -214,6 +220,16 @@ impl Settings {
         let stamp = known.stamp;
         drop(known);
         self.signed(changes.into_iter().map(|change| (stamp, change)))
+    }
+
+    /// Signs a change that keeps a part of the value with the stamp `base`. It replaces that value, and no later
+    /// change that this node has not seen.
+    ///
+    /// # Errors
+    /// This node may not issue settings.
+    pub fn sign_amendment(&self, change: Change, base: u64) -> Result<Vec<Setting>, String> {
+        self.may_issue()?;
+        self.signed(std::iter::once((base.saturating_add(STAMP_STEP), change)))
     }
 
     /// Signs stored settings as this node. Each then replaces its own copies, and no later change.

@@ -1,6 +1,6 @@
 //! `/api/v1/acl`: the built-in rules of clients, users, roles and everyone.
 
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -15,15 +15,9 @@ use verge_access::{Permission, data};
 use verge_broker_core::internal::Freshness;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 
+use super::amend::{Rank, amend};
 use crate::admin::settings::{Changed, Outcome, invalid};
 use crate::admin::{Admin, Body, Shared};
-
-/// How long a change takes to reach a linked issuer, with a margin.
-const CROSSING_TIME: Duration = Duration::from_millis(500);
-const ATTEMPTS_MAX: usize = 8;
-
-/// Orders additions, so that each is made to the result of the one before.
-static ADDING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Acl {
@@ -58,7 +52,8 @@ pub(super) async fn set(
     Path(subject): Path<String>,
     Body(body): Body<Value>,
 ) -> Changed {
-    store(&admin, &subject, rules_in(&body)?, None).await
+    let rules = checked(&subject, rules_in(&body)?)?;
+    admin.set(format!("{ACL_PREFIX}{subject}"), &rules, unasked(&admin)).await
 }
 
 /// Add rules to those of a subject
@@ -73,7 +68,7 @@ pub(super) async fn add(
     Path(subject): Path<String>,
     Body(body): Body<Value>,
 ) -> Changed {
-    let (added, _turn) = (rules_in(&body)?, ADDING.lock().await);
+    let added = rules_in(&body)?;
     if admin.shared.catch_up().settings == Freshness::Behind {
         let why = "this node has not caught up with the other issuers, and could undo their changes: wait, or replace the subject's rules";
         return Err(ApiError::new(StatusCode::CONFLICT, why));
@@ -86,22 +81,19 @@ pub(super) async fn add(
             .and_then(|rules| rules.as_array().cloned())
             .unwrap_or_default()
     };
-    let warning = warning_of_adding(&admin, added, &stored());
-    let has_other_issuers = admin.fleet().is_ok_and(|fleet| fleet.issuers().len() > 1);
-    // A subject's rules are one setting, so another issuer's addition of the same moment replaces this one.
-    for _ in 0..ATTEMPTS_MAX {
-        let outcome = store(&admin, &subject, &joined(added, &stored()), warning).await?;
-        if has_other_issuers {
-            tokio::time::sleep(CROSSING_TIME).await;
-        }
-        if !has_other_issuers || added.iter().all(|rule| stored().contains(rule)) {
-            return Ok(outcome);
-        }
-    }
-    Err(ApiError::new(
-        StatusCode::CONFLICT,
-        "another issuer keeps changing this subject's rules: try again",
-    ))
+    let warning = unasked(&admin).or(warning_of_adding(&admin, added, &stored()));
+    let is_first = AtomicBool::new(true);
+    let make = || {
+        let before = stored();
+        let after = checked(&subject, &joined(added, &before))?;
+        // Another addition may have put its own deny rules first.
+        let is_in_force = match is_first.swap(false, Ordering::Relaxed) {
+            true => after == json!(before),
+            false => added.iter().all(|rule| before.contains(rule)),
+        };
+        Ok((!is_in_force).then_some(after))
+    };
+    amend(&admin, format!("{ACL_PREFIX}{subject}"), Rank::Yields, make, warning).await
 }
 
 fn denies(rule: &Value) -> bool {
@@ -147,7 +139,8 @@ fn rules_in(body: &Value) -> Result<&[Value], ApiError> {
     data::rules(rules).map_err(invalid)?.slip().map_or(Ok(list), |slip| Err(invalid(slip)))
 }
 
-async fn store(admin: &Admin, subject: &str, rules: &[Value], warning: Option<&str>) -> Changed {
+/// The value of a subject's setting.
+fn checked(subject: &str, rules: &[Value]) -> Result<Value, ApiError> {
     match subject.split_once('/') {
         Some(("clients" | "users" | "roles", name)) if is_odd_name(name) => {
             return Err(invalid(format!(
@@ -161,16 +154,14 @@ async fn store(admin: &Admin, subject: &str, rules: &[Value], warning: Option<&s
     if rules.len() > data::RULES_MAX {
         return Err(invalid(format!("more than {} rules", data::RULES_MAX)));
     }
+    Ok(json!(rules))
+}
+
+fn unasked(admin: &Admin) -> Option<&'static str> {
     let is_asked =
         admin.access.policy().sources.iter().any(|source| matches!(source, Source::Builtin));
-    let unasked = "this node's authz.sources has no builtin source, so it applies no such rule";
-    admin
-        .set(
-            format!("{ACL_PREFIX}{subject}"),
-            &rules,
-            if is_asked { warning } else { Some(unasked) },
-        )
-        .await
+    (!is_asked)
+        .then_some("this node's authz.sources has no builtin source, so it applies no such rule")
 }
 
 /// Delete the rules of a subject

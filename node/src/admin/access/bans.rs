@@ -12,6 +12,7 @@ use verge_access::ban::{Ban, BanKind};
 use verge_access::context::ClientIdBinding;
 use verge_access::directory::ban_key;
 use verge_access::rule::is_odd_name;
+use verge_config::internal::ListenerProtocol;
 use verge_config::text::{Span, Text};
 use verge_model::principal::{is_valid_part, realm_of_mountpoint};
 use verge_model::{Principal, UnixMillis};
@@ -117,12 +118,20 @@ pub(super) async fn add(
     if !new.force {
         check(&admin, &ban, &new.who)?;
     }
-    let config = admin.listeners.config().config;
+    let config = admin.listeners.config();
     let is_evaded = matches!(ban.kind, BanKind::Clientid | BanKind::ClientidRe)
         && config.restricts_clients()
         && config.listeners.iter().any(|listener| listener.client_id == ClientIdBinding::Any);
+    let has_realms = config.auth.chain.iter().any(|link| link.realm.is_some())
+        || config.client_listeners().any(|(listener, added)| {
+            listener.mountpoint.is_some() || added.terminals.protocol != ListenerProtocol::Mqtt
+        });
     let warning = if is_name(ban.kind) && new.who.contains('/') {
         Some("the name is taken whole: where a list shows USER/CLIENTID, ban one of the two")
+    } else if new.realm.is_some() && !has_realms {
+        Some(
+            "no authenticator or listener of this node has a realm, so this bans nobody here: ban the name without one",
+        )
     } else {
         is_evaded.then_some("the same certificate or password returns under another ClientId: ban its username to keep it out")
     };

@@ -223,6 +223,10 @@ async fn decide(admin: &Admin, entry: Entry<'_>, test: &Test, action: Action) ->
         let topic =
             topic.strip_prefix("$queue/").map_or(topic.clone(), |it| format!("$share/$queue/{it}"));
         let parts = FilterParts::of(&topic);
+        let prefix = mountpoint.as_deref().unwrap_or_default();
+        let is_unleased = action == Action::Subscribe
+            && parts.filter == topic
+            && admin.shared.refuses_for_lease(&key, prefix, &format!("{prefix}{topic}"));
         let unscoped = topic.replacen(&[parts.prefix, parts.filter].concat(), parts.filter, 1);
         let (action, topic) = match action {
             Action::Subscribe if parts.shared || parts.exclusive => {
@@ -234,7 +238,11 @@ async fn decide(admin: &Admin, entry: Entry<'_>, test: &Test, action: Action) ->
         let request = Request { action, topic, qos: test.qos, retain: test.retain };
         let (is_allowed, by) = access.explain(&client, &request).await;
         answer.authorization = Some(Verdict::new(is_allowed, by));
-        if is_allowed && action == Action::Publish {
+        if is_allowed && is_unleased {
+            const BY: &str =
+                "the unit's lease: subscribe at a regional node, or grant the unit --subscribe";
+            answer.authorization = Some(Verdict::new(false, BY.to_owned()));
+        } else if is_allowed && action == Action::Publish {
             let (author, topic) = (key.author(), mountpoint.unwrap_or_default() + topic);
             if grants.is_enforced() && !grants.may_publish(admin.shared.node, Some(&author), &topic)
             {

@@ -1,6 +1,7 @@
 //! The routes that change who may do what.
 
 mod acl;
+pub(super) mod amend;
 mod bans;
 mod explain;
 mod import;

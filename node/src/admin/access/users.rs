@@ -4,6 +4,7 @@ use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use utoipa::ToSchema;
 use verge_access::directory::{USER_PREFIX, User};
 use verge_access::hash::PasswordHash;
@@ -11,6 +12,7 @@ use verge_access::password::name::NAME_BYTES_MAX;
 use verge_config::security::BackendKind;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 
+use super::amend::{Rank, amend};
 use crate::admin::settings::{Changed, Outcome, blocking, invalid};
 use crate::admin::{Admin, Body, Shared};
 
@@ -113,12 +115,16 @@ async fn change_user(admin: &Admin, name: &str, change: UserChange) -> Changed {
         }
         None => None,
     };
-    let mut user = admin.access.directory().user(name).as_deref().cloned().unwrap_or_default();
     let warning = hash.as_ref().and_then(|_| unused_passwords(admin));
-    user.password = hash.or(user.password);
-    user.is_superuser = change.is_superuser.unwrap_or(user.is_superuser);
-    user.roles = change.roles.unwrap_or(user.roles);
-    admin.set(key, &user, warning).await
+    let make = || {
+        let before = admin.access.directory().user(name);
+        let mut user = before.as_deref().cloned().unwrap_or_default();
+        user.password = hash.clone().or(user.password);
+        user.is_superuser = change.is_superuser.unwrap_or(user.is_superuser);
+        user.roles = change.roles.clone().unwrap_or(user.roles);
+        Ok(Some(json!(user)).filter(|after| hash.is_some() || *after != json!(before.as_deref())))
+    };
+    amend(admin, key, if hash.is_some() { Rank::ByTime } else { Rank::Yields }, make, warning).await
 }
 
 /// The key of a user with a valid name.

@@ -2,11 +2,14 @@
 
 use serde_json::Value;
 use verge_config::load::value_of_text;
-use verge_config::secrets::{HIDDEN, Secrecy, conceal};
+use verge_config::secrets::{HIDDEN, Secrecy, conceal, looks_random};
 use verge_service::fleet::revisions::{Edit, FILE_PREFIX, Target};
 
 /// The ends of the keys that name a file with a secret.
 const SECRET_FILES: [&str; 3] = ["secret_file", "passphrase_file", "token_file"];
+
+/// The ends of the names of the keys and tokens that Verge itself writes.
+const SECRET_NAMES: [&str; 2] = [".secret", ".token"];
 
 /// Those of files with the hashes of passwords.
 const PASSWORD_FILES: [&str; 1] = ["users_file"];
@@ -60,7 +63,15 @@ pub(super) fn shown(edit: &Edit, others: &[Edit]) -> Edit {
 
 fn secrecy<'a>(edit: &Edit, others: impl Iterator<Item = &'a Edit>) -> Option<Secrecy> {
     match edit.key.starts_with(FILE_PREFIX) {
-        true => is_file_among(edit, others, &SECRET_FILES).then_some(Secrecy::Certain),
+        true => {
+            let text = edit.value.as_deref()?.trim();
+            let is_named = SECRET_NAMES.iter().any(|end| edit.key.ends_with(end))
+                || is_file_among(edit, others, &SECRET_FILES);
+            let is_one_key = !text.contains(char::is_whitespace)
+                && !text.starts_with(['{', '['])
+                && looks_random(text);
+            is_named.then_some(Secrecy::Certain).or(is_one_key.then_some(Secrecy::Likely))
+        }
         false => conceal(&edit.key, &mut value_of_text(&edit.key, edit.value.as_ref()?)),
     }
 }
@@ -122,6 +133,14 @@ mod tests {
         for edit in [sink, file] {
             assert!(!shown(&edit, from_ref(&hook)).value.unwrap().contains("hunter2"));
         }
+    }
+
+    #[test]
+    fn security_a_file_with_a_key_is_refused_although_nothing_names_it() {
+        let own = [edit("role:cloud", "files/admin.secret=anything")];
+        assert_eq!(check(&own, &[], true), Err(Leak::Secret("files/admin.secret".into())));
+        let renamed = [edit("all", "files/a.txt=9f86d081884c7d659a2feaa0c55ad015a3bf4f1b\n")];
+        assert_eq!(check(&renamed, &[], false), Err(Leak::Doubt("files/a.txt".into())));
     }
 
     #[test]

@@ -131,18 +131,24 @@ impl Memory {
         Some(at.0) <= self.until && fields.iter().any(|(_, value)| has_token(value, &mut is_erased))
     }
 
-    /// The rows of a batch that may be stored.
+    /// The rows of a batch that may be stored. `reaches` has [`Row::reach_ms`](verge_sinks::sink::Row) for each, or is empty.
     pub(crate) fn admitted(
         &self,
         batch: &RecordBatch,
         layout: Layout,
+        reaches: &[u64],
     ) -> Result<RecordBatch, TableError> {
         let column = if layout == Layout::Rows { RULE_TIME_COLUMN } else { "published_at" };
         let times = batch
             .column_by_name(column)
             .and_then(|times| times.as_primitive_opt::<TimestampMicrosecondType>());
         let times = times.ok_or_else(|| failed(format!("the rows have no {column}")))?;
-        let at = |row: usize| UnixMillis(times.value(row).unsigned_abs() / 1_000);
+        let at = |row: usize| {
+            UnixMillis(
+                (times.value(row).unsigned_abs() / 1_000)
+                    .saturating_sub(reaches.get(row).copied().unwrap_or(0)),
+            )
+        };
         if (0..batch.num_rows()).all(|row| Some(at(row).0) > self.until) {
             return Ok(batch.clone());
         }
