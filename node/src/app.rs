@@ -264,6 +264,7 @@ impl Node {
         let rules = Rules::open_with(&config, Arc::clone(&shared), &stored_settings);
         let rules = Arc::new(rules.map_err(StartError::Access)?);
         rules.restore_windows(&*store);
+        shared.realms.recover_usage(&*store)?;
         if let Err(error) = Runs::begin(&*store, rand::random()) {
             // A full disk takes no rows either, and the node must start to be emptied.
             tracing::warn!(%error, "new outbox rows keep the log id of the last start");

@@ -274,6 +274,14 @@ impl Realms {
         self.revision.load(Ordering::Acquire)
     }
 
+    /// Takes over the usage that the last run counted and did not report.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn recover_usage(&self, store: &dyn Store) -> Result<(), StoreError> {
+        self.accounts.lock().recover(store)
+    }
+
     /// What each realm has used since the node started, as far as the shards have added it.
     #[doc(hidden)]
     #[must_use]

@@ -56,6 +56,9 @@ pub(super) fn open(config: &Config) -> Result<RocksStore, StartError> {
         if config.session.copying() == Copying::Strict {
             prefer_replicas(&store, Copying::Strict, dir)?;
         }
+        // The original has reported that interval.
+        let prefix = KeyBuf::from_slice(meta::USAGE.prefix);
+        commit(&store, Op::DeletePrefix { family: Family::Meta, prefix })?;
         commit(
             &store,
             Op::Delete { family: Family::Meta, key: KeyBuf::from_slice(meta::COPIED.prefix) },

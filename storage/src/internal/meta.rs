@@ -98,7 +98,11 @@ pub const DROPPED: Rows = Rows { prefix: b"dropped/", is_data: false };
 /// The positions in long offline queues that memory has no room for. They are of use in one incarnation.
 pub const QUEUE_POSITIONS: Rows = Rows { prefix: b"queue-positions/", is_data: false };
 
-const ALL: [Rows; 34] = [
+/// What realms have used in the open interval.
+pub const USAGE: Rows = Rows { prefix: b"usage/", is_data: false };
+
+const ALL: [Rows; 35] = [
+    USAGE,
     DROPPED,
     QUEUE_POSITIONS,
     SELECTIONS,

@@ -263,6 +263,30 @@ fn a_rule_starts_the_counting_and_a_stop_reports_the_open_interval() {
 }
 
 #[test]
+fn the_open_interval_is_reported_once_after_a_crash() {
+    let site = Site::new();
+    let republish = "{type='republish', topic='usage', payload='${messages_in}', qos=1}";
+    let toml = rule("usage", "SELECT * FROM '$events/usage' WHERE messages_in > 0", republish);
+    let mut node =
+        configured(&site, site.node("alone").with(["usage.interval=24h"]), &toml).started();
+    let mut office = Client::v5("office");
+    office.connect(node.mqtt);
+    office.subscribe("usage", QoS::AtLeastOnce);
+    for count in [5, 3] {
+        let mut car = crate::rules::connected(&node, "car");
+        (0..count).for_each(|_| car.publish("up", "x", QoS::AtLeastOnce));
+        car.settle();
+        office.disconnect();
+        pause(millis(3_000));
+        node.kill();
+        node.start();
+        office.connect(node.mqtt);
+        assert_eq!(office.next().text(), count.to_string());
+        office.settle();
+    }
+}
+
+#[test]
 fn neither_reconnecting_nor_properties_get_past_a_realms_rate() {
     const LONG: &str = match str::from_utf8(&[b'x'; 50_000]) {
         Ok(text) => text,

@@ -1,6 +1,6 @@
 //! Counts the traffic of connections, and raises the event of each realm's [usage](crate::usage).
 //!
-//! A connection counts for itself, and adds that to its realm's account when it ends or an interval does. One that
+//! A connection counts for itself, and adds that to its realm's account when it ends, and at each checkpoint. One that
 //! is never accepted counts for nobody, since anybody can claim to be of a realm.
 
 use std::time::Duration;
@@ -12,19 +12,24 @@ use verge_rules::event::AnyEvent;
 use verge_storage::Promise;
 
 use crate::rules::input::extend;
-use crate::shard::api::{ConnId, Pieces};
+use crate::shard::api::{ConnId, Pieces, ShardIndex};
 use crate::shard::connection::Conn;
 use crate::shard::turn::deadline::Due;
 use crate::shard::{Shard, Timer};
-use crate::usage::{Amount, Report};
+use crate::usage::{Accounts, Amount, Report};
 
 /// A timer that fires so near to its interval's end is taken to be on time.
 const ON_TIME_MILLIS: u64 = 250;
+
+/// How often shards add their counts, and the first one stores them.
+const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
 
 /// The end of a shard's open interval.
 #[derive(Debug)]
 pub(super) struct Metering {
     ends_at: UnixMillis,
+    /// The same by the monotonic clock.
+    due: Millis,
     armed: Due,
 }
 
@@ -129,30 +134,45 @@ pub(super) fn configure(shard: &mut Shard, now: Now) {
         return;
     }
     if shard.tenants.metering.is_none() {
-        shard.shared.realms.accounts.lock().begin(now.wall, now.mono);
+        shard.shared.realms.accounts.lock().begin(shard.shared.incarnation, now.wall, now.mono);
         let new = || Box::new(Traffic { since: now.mono, ..Traffic::default() });
         shard.conns.change_all(|conn| conn.guard.get_or_insert_default().traffic = Some(new()));
     }
-    arm(shard, now.wall, now);
+    open_interval(shard, now.wall, now);
 }
 
-/// Sets the timer to the first end of an interval after this time.
-fn arm(shard: &mut Shard, after: UnixMillis, now: Now) {
-    if let Some(metering) = &shard.tenants.metering {
-        shard.timers.cancel(metering.armed, Timer::Usage);
-    }
+/// Waits for the first end of an interval after this time.
+fn open_interval(shard: &mut Shard, after: UnixMillis, now: Now) {
     let interval = shard.shared.realms.usage_interval().as_millis() as u64;
     let ends_at = UnixMillis((after.0 / interval + 1) * interval);
     let due = now.mono + Duration::from_millis(ends_at.0.saturating_sub(now.wall.0));
-    shard.timers.set(due, Timer::Usage);
-    shard.tenants.metering = Some(Metering { ends_at, armed: due.into() });
+    arm(shard, ends_at, due, now);
+}
+
+/// Sets the timer to the interval's end, or to the next checkpoint before that.
+fn arm(shard: &mut Shard, ends_at: UnixMillis, due: Millis, now: Now) {
+    if let Some(metering) = &shard.tenants.metering {
+        shard.timers.cancel(metering.armed, Timer::Usage);
+    }
+    let next = due.min(now.mono + CHECKPOINT_EVERY);
+    shard.timers.set(next, Timer::Usage);
+    shard.tenants.metering = Some(Metering { ends_at, due, armed: next.into() });
 }
 
 pub(in crate::shard) fn handle_timeout(shard: &mut Shard, now: Now) {
-    let Some(Metering { ends_at, .. }) = shard.tenants.metering else { return };
+    let Some(Metering { ends_at, due, .. }) = shard.tenants.metering else { return };
+    if now.mono < due {
+        if can_report(shard) {
+            add_all_traffic(shard, now);
+            if shard.config.index == ShardIndex(0) {
+                report(shard, Accounts::take_recovered, now.wall, now);
+            }
+        }
+        return arm(shard, ends_at, due, now);
+    }
     let to = if now.wall.0.abs_diff(ends_at.0) <= ON_TIME_MILLIS { ends_at } else { now.wall };
     end_interval(shard, to, now);
-    arm(shard, to.max(now.wall), now);
+    open_interval(shard, to.max(now.wall), now);
 }
 
 /// The last shard that stops reports what is left.
@@ -185,26 +205,48 @@ fn end_interval(shard: &mut Shard, to: UnixMillis, now: Now) {
     }
 }
 
-/// The interval stays open while no rule selects it or no row can be stored, so that nothing goes unreported.
+/// The interval stays open while it cannot be reported, so that nothing goes unreported.
 fn close(shard: &mut Shard, to: UnixMillis, now: Now) {
-    let Shard { shared, tally, turn, .. } = shard;
-    let mut accounts = shared.realms.accounts.lock();
-    if shared.sql.wants(AnyEvent::Usage) && !shared.storage.is_refusing() {
-        for report in accounts.close(to, now.mono) {
-            tally.events.push(AnyEvent::Usage, fields(&report, shared.incarnation.into()), None);
-            turn.promise(Promise::Buffered);
-        }
+    if can_report(shard) {
+        let all = |accounts: &mut Accounts| {
+            [accounts.take_recovered(), accounts.close(to, now.mono)].concat()
+        };
+        report(shard, all, to, now);
     }
-    accounts.make_room(now.mono);
+    shard.shared.realms.accounts.lock().make_room(now.mono);
 }
 
-fn fields(report: &Report, incarnation: u64) -> Map {
+/// Whether a rule selects the event, and its rows can be stored.
+fn can_report(shard: &Shard) -> bool {
+    shard.shared.sql.wants(AnyEvent::Usage) && !shard.shared.storage.is_refusing()
+}
+
+/// Raises the reports that `take` gives, and stores what remains until `to` in the same batch.
+fn report(
+    shard: &mut Shard,
+    take: impl FnOnce(&mut Accounts) -> Vec<Report>,
+    to: UnixMillis,
+    now: Now,
+) {
+    let Shard { shared, tally, turn, config, .. } = shard;
+    let mut accounts = shared.realms.accounts.lock();
+    for report in take(&mut accounts) {
+        tally.events.push(AnyEvent::Usage, fields(&report), None);
+        turn.promise(Promise::Buffered);
+    }
+    if let Some(checkpoint) = accounts.checkpoint(config.index, to, now.mono) {
+        turn.batch.push(checkpoint);
+        turn.promise(Promise::Buffered);
+    }
+}
+
+fn fields(report: &Report) -> Map {
     let mut fields = Map::new();
     extend(
         &mut fields,
         [
             ("realm", (*report.realm).into()),
-            ("incarnation", incarnation.into()),
+            ("incarnation", u64::from(report.incarnation).into()),
             ("seq", report.seq.into()),
             ("from", report.from.0.into()),
             ("to", report.to.0.into()),

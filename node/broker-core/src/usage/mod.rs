@@ -3,13 +3,18 @@
 //! Totals only grow, and a report is the difference to the one before. So an amount that a shard adds late is in
 //! the next report, and none is in two.
 
+mod checkpoint;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use verge_model::{Millis, UnixMillis};
+use serde::{Deserialize, Serialize};
+use verge_model::{Incarnation, Millis, UnixMillis};
+use verge_storage::{Op, Store, StoreError};
 
+use self::checkpoint::Checkpoint;
 use crate::shard::api::ShardIndex;
 
 /// Most realms with an account of their own.
@@ -79,7 +84,7 @@ impl Amount {
 }
 
 /// A number for each [`Amount`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amounts([u64; Amount::ALL.len()]);
 
 impl Amounts {
@@ -87,6 +92,10 @@ impl Amounts {
     #[must_use]
     pub fn get(&self, amount: Amount) -> u64 {
         self.0[amount as usize]
+    }
+
+    fn since(&self, before: &Self) -> Self {
+        Self::each(|amount| self.get(amount) - before.get(amount))
     }
 
     fn each(of: impl FnMut(Amount) -> u64) -> Self {
@@ -138,10 +147,11 @@ impl Account {
     }
 }
 
-/// What one realm has used in one interval.
-#[derive(Debug, PartialEq, Eq)]
+/// What one realm has used in one interval. It is stored in a [`Checkpoint`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub(crate) realm: Box<str>,
+    pub(crate) incarnation: Incarnation,
     pub(crate) seq: u64,
     pub(crate) from: UnixMillis,
     pub(crate) to: UnixMillis,
@@ -154,6 +164,12 @@ pub(crate) struct Report {
 pub(crate) struct Accounts {
     all: BTreeMap<Box<str>, Entry>,
     open: Option<Interval>,
+    /// What the last run counted, and did not report.
+    recovered: Vec<Report>,
+    /// That of the latest checkpoint.
+    revision: u64,
+    /// Whether the latest checkpoint has any report.
+    is_stored: bool,
 }
 
 #[derive(Debug, Default)]
@@ -164,6 +180,7 @@ struct Entry {
 
 #[derive(Debug)]
 struct Interval {
+    incarnation: Incarnation,
     /// It begins at the node's start in seconds since 1970, because a replaced node begins its incarnations anew.
     seq: u64,
     from: UnixMillis,
@@ -173,7 +190,62 @@ struct Interval {
     stopped: BTreeSet<ShardIndex>,
 }
 
+impl Interval {
+    /// A realm's report, if it has used anything.
+    fn report(
+        &self,
+        realm: &str,
+        to: UnixMillis,
+        used: Amounts,
+        queued_bytes_peak: u64,
+    ) -> Option<Report> {
+        let (incarnation, seq, from) = (self.incarnation, self.seq, self.from.min(to));
+        (used != Amounts::default() || queued_bytes_peak > 0).then(|| Report {
+            realm: realm.into(),
+            incarnation,
+            seq,
+            from,
+            to,
+            used,
+            queued_bytes_peak,
+        })
+    }
+}
+
 impl Accounts {
+    /// Takes over what the last run did not report.
+    pub(crate) fn recover(&mut self, store: &dyn Store) -> Result<(), StoreError> {
+        let Checkpoint { revision, reports } = Checkpoint::load(store)?;
+        (self.revision, self.is_stored, self.recovered) = (revision, !reports.is_empty(), reports);
+        Ok(())
+    }
+
+    pub(crate) fn take_recovered(&mut self) -> Vec<Report> {
+        std::mem::take(&mut self.recovered)
+    }
+
+    /// The write that stores all that is unreported until `to`, unless that is still nothing.
+    pub(crate) fn checkpoint(
+        &mut self,
+        shard: ShardIndex,
+        to: UnixMillis,
+        now: Millis,
+    ) -> Option<Op> {
+        let mut reports = self.recovered.clone();
+        if let Some(open) = &self.open {
+            let report = |(realm, entry): (&Box<str>, &Entry)| {
+                let peak = entry.account.queued_bytes_peak.load(Ordering::Relaxed);
+                open.report(realm, to, entry.account.totals(now).since(&entry.reported), peak)
+            };
+            reports.extend(self.all.iter().filter_map(report));
+        }
+        let was_stored = std::mem::replace(&mut self.is_stored, !reports.is_empty());
+        (was_stored || self.is_stored).then(|| {
+            self.revision += 1;
+            Checkpoint { revision: self.revision, reports }.put(shard)
+        })
+    }
+
     pub(crate) fn of(&mut self, realm: &str) -> Arc<Account> {
         let has_room = self.all.len() < ACCOUNTS_MAX + usize::from(self.all.contains_key(OTHERS));
         let name = if has_room || self.all.contains_key(realm) { realm } else { OTHERS };
@@ -185,11 +257,11 @@ impl Accounts {
     }
 
     /// Opens the first interval, unless a shard has. What quotas have counted before belongs to none.
-    pub(crate) fn begin(&mut self, from: UnixMillis, now: Millis) {
+    pub(crate) fn begin(&mut self, incarnation: Incarnation, from: UnixMillis, now: Millis) {
         if self.open.is_none() {
             self.all.values_mut().for_each(|entry| entry.reported = entry.account.totals(now));
             let (counted, stopped) = <_>::default();
-            self.open = Some(Interval { seq: from.0 / 1_000, from, counted, stopped });
+            self.open = Some(Interval { incarnation, seq: from.0 / 1_000, from, counted, stopped });
         }
     }
 
@@ -208,23 +280,15 @@ impl Accounts {
     /// Ends the open interval, with a report for each realm that has used anything.
     pub(crate) fn close(&mut self, to: UnixMillis, now: Millis) -> Vec<Report> {
         let Some(open) = &mut self.open else { return Vec::new() };
-        let (seq, from) = (open.seq, std::mem::replace(&mut open.from, to).min(to));
-        open.seq += 1;
-        let report = |realm: &str, Entry { account, reported }: &mut Entry| {
+        let report = |(realm, Entry { account, reported }): (&Box<str>, &mut Entry)| {
             let before = std::mem::replace(reported, account.totals(now));
-            let used = Amounts::each(|amount| reported.get(amount) - before.get(amount));
             let queued = account.queued_bytes.load(Ordering::Relaxed);
-            let queued_bytes_peak = account.queued_bytes_peak.swap(queued, Ordering::Relaxed);
-            (used != Amounts::default() || queued_bytes_peak > 0).then(|| Report {
-                realm: realm.into(),
-                seq,
-                from,
-                to,
-                used,
-                queued_bytes_peak,
-            })
+            let peak = account.queued_bytes_peak.swap(queued, Ordering::Relaxed);
+            open.report(realm, to, reported.since(&before), peak)
         };
-        self.all.iter_mut().filter_map(|(realm, entry)| report(realm, entry)).collect()
+        let reports = self.all.iter_mut().filter_map(report).collect();
+        (open.seq, open.from) = (open.seq + 1, to);
+        reports
     }
 
     /// If all accounts are taken, adds those of realms without clients here to that of the others.
@@ -247,6 +311,8 @@ impl Accounts {
 
 #[cfg(test)]
 mod tests {
+    use verge_storage::{Batch, MemoryStore};
+
     use super::*;
 
     fn used(accounts: &mut Accounts, at: u64, amount: Amount) -> Vec<String> {
@@ -257,7 +323,7 @@ mod tests {
     #[test]
     fn each_amount_is_in_one_report_and_parts_of_seconds_carry_over() {
         let mut accounts = Accounts::default();
-        accounts.begin(UnixMillis(0), Millis(0));
+        accounts.begin(1, UnixMillis(0), Millis(0));
         let (account, _idle) = (accounts.of("a"), accounts.of("b"));
         account.change_sessions(1, Millis(400));
         assert_eq!(used(&mut accounts, 2_000, Amount::SessionSeconds), ["a 1"]);
@@ -274,9 +340,35 @@ mod tests {
     }
 
     #[test]
+    fn the_next_run_has_what_was_not_reported_in_whichever_order_shards_commit() {
+        let store = MemoryStore::new(&"n".parse().unwrap(), 1);
+        let recovered_after = |op: Option<Op>| {
+            let (mut batch, mut next) = (Batch::new(), Accounts::default());
+            batch.push(op.unwrap());
+            store.commit(&[batch], false).unwrap();
+            next.recover(&store).unwrap();
+            Vec::from_iter(
+                next.take_recovered().iter().map(|report| report.used.get(Amount::BytesIn)),
+            )
+        };
+        let checkpoint = |accounts: &mut Accounts, shard| {
+            accounts.checkpoint(ShardIndex(shard), UnixMillis(5), Millis(5))
+        };
+        let mut accounts = Accounts::default();
+        accounts.begin(1, UnixMillis(0), Millis(0));
+        assert!(checkpoint(&mut accounts, 0).is_none());
+        accounts.of("a").add(Amount::BytesIn, 7);
+        assert_eq!(recovered_after(checkpoint(&mut accounts, 0)), [7]);
+        let overtaken = checkpoint(&mut accounts, 0);
+        assert_eq!(used(&mut accounts, 5, Amount::BytesIn), ["a 7"]);
+        assert!(recovered_after(checkpoint(&mut accounts, 1)).is_empty());
+        assert!(recovered_after(overtaken).is_empty());
+    }
+
+    #[test]
     fn further_realms_share_an_account_until_others_have_left() {
         let mut accounts = Accounts::default();
-        accounts.begin(UnixMillis(0), Millis(0));
+        accounts.begin(1, UnixMillis(0), Millis(0));
         let held = accounts.of("held");
         (1..ACCOUNTS_MAX + 2).for_each(|n| accounts.of(&n.to_string()).add(Amount::BytesIn, 1));
         assert_eq!(used(&mut accounts, 1, Amount::BytesIn)[0], "* 2");
@@ -290,7 +382,7 @@ mod tests {
     #[test]
     fn an_interval_waits_for_every_shard_that_still_runs() {
         let mut accounts = Accounts::default();
-        accounts.begin(UnixMillis(0), Millis(0));
+        accounts.begin(1, UnixMillis(0), Millis(0));
         let steps = [(0, false), (0, true), (1, false), (1, false), (1, true)];
         let closes =
             steps.map(|(shard, is_last)| accounts.note_counted(ShardIndex(shard), 2, is_last));
