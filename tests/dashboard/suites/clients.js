@@ -124,6 +124,17 @@ export function clientsSuite() {
     await eventually(() => assert.equal(car.connected, false));
   });
 
+  it('removes the sessions that have been offline for some time', async (t) => {
+    const parked = await connect(t, mesh.east, 'scrapped-car', { isPersistent: true });
+    await parked.endAsync();
+    const page = await visit(t, 'sessions?search=scrapped-');
+    await showsAfterRefresh(page, 'scrapped-car', 'offline');
+    await button(page, 'Remove old sessions').click();
+    await field(page, 'Offline for at least').fill('0s');
+    await confirm(page, 'Remove');
+    await showsAfterRefresh(page, 'Nothing matches');
+  });
+
   it('bans the client of a user, and lifts the ban', async (t) => {
     const car = await connect(t, mesh.east, 'car-stolen', { user: USER });
     const page = await visit(t, 'client?id=fleet/car-stolen');

@@ -129,6 +129,10 @@ export function dataSuite() {
     );
     await shows(card(page, 'Outbox'), 'sink:warehouse');
     await screenshot(page, 'sinks');
+    const discard = button(rowWith(card(page, 'Outbox'), 'sink:warehouse'), 'Discard rows');
+    await discard.click();
+    await confirm(page, 'Discard');
+    await discard.waitFor({ state: 'detached' });
 
     await link(page, 'SQL').click();
     await button(page, 'Run').click();

@@ -4,10 +4,11 @@ import { may } from '../api.js';
 import { fill, h } from '../dom.js';
 import { duration, sessionState } from '../format.js';
 import { clientLink, nodeLink } from '../links.js';
+import { button } from '../ui/forms.js';
 import { remoteList } from '../ui/list.js';
 import { numberColumn } from '../ui/table.js';
 import { badge, heading } from '../ui/widgets.js';
-import { askDeleteSession } from './deletions.js';
+import { askDeleteOldSessions, askDeleteSession } from './deletions.js';
 
 /** @import { Page, Session } from '../types.js' */
 
@@ -56,9 +57,11 @@ export function sessionsPage(page) {
     askDeleteSession(session, list.reload);
   }
 
+  const removeOld =
+    may('operator') && button('Remove old sessions', () => askDeleteOldSessions(list.reload));
   fill(
     page.root,
-    heading('Sessions', 'What the nodes keep for their clients, connected or not.'),
+    heading('Sessions', 'What the nodes keep for their clients, connected or not.', removeOld),
     list.element,
   );
 }

@@ -10,6 +10,7 @@ import { nodeSelect } from '../ui/forms.js';
 import { remoteList } from '../ui/list.js';
 import { localTable, numberColumn } from '../ui/table.js';
 import { badge, card, code, errorSlot, heading, notice } from '../ui/widgets.js';
+import { askDeleteOutbox } from './deletions.js';
 
 /** @import { Backlog, List, Page, Sink } from '../types.js' */
 /** @import { TableSpec } from '../ui/table.js' */
@@ -59,7 +60,16 @@ export function sinksPage(page) {
       numberColumn('Dropped', (it) => it.dropped),
       numberColumn('Rejected', (it) => it.rejected),
     ],
+    actions: may('administrator')
+      ? [{ label: 'Discard rows', isDestructive: true, when: ({ rows }) => rows > 0, run: discard }]
+      : [],
   });
+
+  /** @param {Backlog} backlog */
+  function discard({ destination }) {
+    askDeleteOutbox(destination, outbox.reload);
+  }
+
   outbox.element.prepend(h('header', {}, h('h2', {}, 'Outbox of a node')));
   const lead = 'Rows of rules wait in each node’s outbox until their destination has them.';
   const letters =
