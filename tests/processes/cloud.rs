@@ -11,7 +11,8 @@ use verge_mqtt_proto::QoS;
 
 use crate::background::beside;
 use crate::client::Client;
-use crate::programs::{output_of, refusal_of};
+use crate::node::Node;
+use crate::programs::{output_of, refusal_of, run};
 use crate::site::Site;
 use crate::time::{SOON, eventually, millis, now, pause, until};
 
@@ -149,4 +150,44 @@ fn another_lake_is_refused_and_a_moved_one_is_the_same() {
     assert!(!site.lake().exists());
     cloud.replace_option("--lake", &moved.display().to_string());
     cloud.start();
+}
+
+#[test]
+fn a_restored_lake_raises_an_alarm_and_is_filled_again() {
+    let site = Site::new();
+    let mut node = site.mesh_node("origin", "rsu", &[]).with(["uplink.select=up"]).started();
+    let mut cloud = site.cloud("cloud", &[&node]).with(["lake.commit_interval=200ms"]).started();
+    let send = |node: &Node, count| {
+        let mut car = crate::rules::connected(node, "car");
+        (0..count).for_each(|_| car.publish("up", "x", QoS::AtLeastOnce));
+        car.settle();
+    };
+    let has_rows = |node: &Node, count: u64| {
+        let sql = "SELECT count(*) AS n, count(DISTINCT seq) AS seqs FROM messages";
+        until("the lake has all rows once, and the outbox none", || {
+            let query = ["query", sql, "--lake", "lake", "--format", "csv"];
+            run(&mut site.verge_cloud(query)).stdout
+                == format!("n,seqs\n{count},{count}\n").as_bytes()
+                && node.get("/api/v1/ledger")["uplink"]["pending"] == 0
+        });
+    };
+    send(&node, 10);
+    has_rows(&node, 10);
+    cloud.terminate();
+    let copy = site.path("copy");
+    output_of(Command::new("cp").arg("-a").arg(site.lake()).arg(&copy));
+    cloud.start();
+    send(&node, 20);
+    has_rows(&node, 30);
+    assert!(!cloud.answer("/readyz").1.contains("the lake lacked"));
+
+    cloud.terminate();
+    node.terminate();
+    std::fs::remove_dir_all(site.lake()).unwrap();
+    std::fs::rename(&copy, site.lake()).unwrap();
+    node.start();
+    send(&node, 5);
+    cloud.start();
+    has_rows(&node, 35);
+    assert!(cloud.answer("/readyz").1.contains("the lake lacked 20 rows"));
 }

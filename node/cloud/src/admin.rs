@@ -157,9 +157,7 @@ async fn readyz(
     match problem {
         Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {problem}\n")),
         None => {
-            let failing =
-                extras.sinks.warnings().chain(extras.sources.iter().flat_map(|it| it.warnings()));
-            let warnings = failing.chain(
+            let warnings = data_warnings(&state, &extras).chain(
                 host.into_iter().flat_map(|it| it.reloader.fleet.warnings(&(state.expiries)())),
             );
             let warnings: String =
@@ -189,6 +187,13 @@ async fn metrics(
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text)
 }
 
+/// Those of the lake, the sinks and the sources.
+fn data_warnings(state: &AdminState, extras: &Extras) -> impl Iterator<Item = String> {
+    let lake = state.status.borrow().counters.health.warning(instant());
+    let sources = extras.sources.iter().flat_map(|sources| sources.warnings());
+    lake.into_iter().chain(extras.sinks.warnings()).chain(sources)
+}
+
 fn own_status(state: &AdminState, extras: &Extras) -> Option<fleet::Status> {
     let reloader = &extras.host.as_ref()?.reloader;
     let lake = state
@@ -198,8 +203,7 @@ fn own_status(state: &AdminState, extras: &Extras) -> Option<fleet::Status> {
         .health
         .problem(instant())
         .map(|it| Alarm::new("storage", it.to_string()));
-    let failing = extras.sinks.warnings().chain(extras.sources.iter().flat_map(|it| it.warnings()));
-    let warnings = failing.map(|message| Alarm::new("warning", message));
+    let warnings = data_warnings(state, extras).map(|message| Alarm::new("warning", message));
     Some(reloader.fleet.status(&(state.expiries)(), warnings.chain(lake).collect()))
 }
 

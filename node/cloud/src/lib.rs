@@ -24,6 +24,7 @@ mod lake_id;
 mod leases;
 pub mod member;
 mod origin_check;
+mod refill;
 pub mod reload;
 mod replay;
 pub mod sinks;

@@ -19,13 +19,14 @@ use verge_mesh_proto::uplink::{
 };
 use verge_mesh_proto::{LinkKind, Output};
 use verge_model::{Incarnation, Millis, NodeKey};
-use verge_runtime::clock::Clock;
+use verge_runtime::clock::{Clock, instant};
 use verge_service::admin::remote::Inbox;
 use verge_service::mesh::uplink_packing::Unpacker;
 
 use crate::acks::Acks;
 use crate::leases::{self, Gate, Held};
 use crate::member::{Member, MemberError, MemberEvent};
+use crate::refill::{self, Gap, Refill};
 use crate::sinks::Sinks;
 use crate::status::{NodeView, Status};
 
@@ -56,6 +57,7 @@ pub struct Uplinks {
     unpackers: BTreeMap<NodeKey, Unpacker>,
     acks: Acks,
     credits: Credits,
+    refill: Refill,
     sink: SinkHandle,
     clock: Clock,
     node: NodeView,
@@ -95,6 +97,7 @@ impl Uplinks {
             unpackers: BTreeMap::new(),
             acks: Acks::default(),
             credits: Credits::default(),
+            refill: Refill::default(),
             sink,
             clock,
             node,
@@ -212,12 +215,13 @@ impl Uplinks {
     fn begin(&mut self) {
         let config = self.settings.as_ref().map(|it| receiver_config(&it.borrow()));
         self.receiver = Receiver::new(config.unwrap_or_default());
-        self.unloaded.clear();
+        (self.unloaded, self.refill) = <_>::default();
         if !self.gate.is_open() {
             // It stays doubtful for a time, if it has failed as the holder.
             self.gate.note_health(true);
         }
         for (from, offer) in self.gate.offers() {
+            self.refill.note_offer(&offer);
             self.receiver.handle_frame(from, &offer, self.clock.now());
         }
     }
@@ -248,6 +252,9 @@ impl Uplinks {
     fn on_frame(&mut self, from: NodeKey, bytes: &Bytes) {
         let (offer, now) = (self.gate.note(from, bytes), self.clock.now());
         if self.gate.is_open() {
+            if offer.is_some() {
+                self.refill.note_offer(bytes);
+            }
             self.receiver.handle_frame(from, bytes, now);
         } else if let Some(Frame::Offer { stream, origin_id, name, first, next }) = offer
             && first < next
@@ -284,6 +291,7 @@ impl Uplinks {
 
     fn on_link_down(&mut self, node: NodeKey) {
         self.unpackers.remove(&node);
+        self.refill.handle_link_down(node);
         self.acks.handle_link_down(node);
         self.credits.handle_link_down(node);
     }
@@ -366,16 +374,28 @@ impl Uplinks {
                 let ack = Frame::Ack { stream, last }.encode();
                 let _ = self.member.core_mut().send_uplink(stream.origin, ack);
             }
-            Answer::Loaded { stream, last: Some(last) } => {
-                self.unloaded.remove(&(stream.origin, stream.stream));
-                self.receiver.handle_loaded(stream, last);
-            }
+            Answer::Loaded { stream, last: Some(last) } => self.on_loaded(stream, last),
             Answer::Loaded { stream, last: None } => self.on_load_failed(stream),
             Answer::Committed { id, marks: Some(marks) } => {
                 self.receiver.handle_committed(id, &marks, now);
             }
             Answer::Committed { id, marks: None } => self.receiver.handle_commit_failed(id, now),
         }
+    }
+
+    fn on_loaded(&mut self, stream: StreamKey, watermark: u64) {
+        self.unloaded.remove(&(stream.origin, stream.stream));
+        if let Some(Gap { rows, request }) = self.refill.gap(stream, watermark) {
+            if rows > 0 {
+                tracing::error!(%stream, watermark, rows, "the lake lacks rows that their node has trimmed");
+                self.sink.counters.health.handle_gap(rows, instant());
+            }
+            if let Some(request) = request {
+                self.receiver.handle_load_failed(stream);
+                return self.acks.handle_answer(stream.origin, request, self.clock.now().mono);
+            }
+        }
+        self.receiver.handle_loaded(stream, watermark);
     }
 
     fn on_load_failed(&mut self, key: StreamKey) {
@@ -393,7 +413,7 @@ impl Uplinks {
         while let Some(output) = self.receiver.poll_output() {
             match output {
                 ReceiverOutput::Send { peer, frame } => {
-                    self.acks.handle_answer(peer, frame, self.clock.now().mono);
+                    self.acks.handle_answer(peer, refill::with_wish(frame), self.clock.now().mono);
                 }
                 ReceiverOutput::Load { stream, origin_id, name } => {
                     let request = Request::Load { stream, origin_id, table: name };

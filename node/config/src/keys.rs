@@ -286,7 +286,7 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("uplink.batch_rows_max", Count, "maximum rows per batch"),
     ("uplink.batch_bytes_max", Size, "maximum bytes per batch, before compression"),
     ("uplink.backlog_bytes_max", Size, "maximum bytes that wait for one sink, webhook or bridge; beyond it the oldest rows are dropped; 0 is unlimited"),
-    ("uplink.keep_sent", Duration, "how long rows that were sent to a sink are kept, for a store that loses them"),
+    ("uplink.keep_sent", Duration, "how long rows that were sent to the lake or a sink are kept, for a store that loses them"),
     ("uplink.shared_lake", Flag, "all verge-cloud processes write one lake, so rows wait for no process that is down"),
     ("uplink.linger", Duration, "how long rows wait for a batch to fill"),
     ("lake.dir", Text, "directory or s3://bucket/prefix of the cloud tier's tables"),

@@ -1,4 +1,4 @@
-//! Keeps the batches that were sent to sinks for `uplink.keep_sent`.
+//! Keeps the batches that were sent to the cloud tier for `uplink.keep_sent`.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};

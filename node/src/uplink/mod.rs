@@ -24,7 +24,7 @@ use verge_mesh_proto::uplink::{
     DEFAULT_STREAM_NAME, EncodedRows, Frame, SINK_PREFIX, SenderOutput, StreamConfig, StreamKey,
 };
 use verge_model::{Millis, NodeKey, Now};
-use verge_storage::internal::sent_rows::Limits;
+use verge_storage::internal::sent_rows::{Limits, SentRows};
 use verge_storage::outbox_runs::Runs;
 use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::{Batch, LogKey, Store, StoreError};
@@ -35,7 +35,7 @@ use self::packing::{Job, Packing, Wanted};
 use self::read::{Request, Strip};
 use self::stream::Stream;
 
-/// Bytes of sent rows that are kept for a sink without `uplink.backlog_bytes_max`.
+/// Bytes of sent rows that are kept for a stream without `uplink.backlog_bytes_max`.
 const SENT_BYTES_MAX: u64 = 1 << 30;
 
 /// Finished reads that wait for the mesh thread. Further ones wait on their own threads.
@@ -130,7 +130,7 @@ impl Uplink {
         Ok((this, rows))
     }
 
-    /// Keeps the rows of sinks for this time after they were sent.
+    /// Keeps rows for this time after they were sent.
     pub(crate) fn keep_sent(&mut self, age: Duration) {
         let bound = Some(self.section.backlog_bytes_max as u64).filter(|bytes| *bytes > 0);
         self.copies.limits = Limits { age, bytes: bound.unwrap_or(SENT_BYTES_MAX) };
@@ -166,14 +166,15 @@ impl Uplink {
         self.peers.insert(peer, true);
         self.rewinders.retain(|(it, _)| *it != peer);
         for number in Vec::from_iter(self.streams.keys().copied()) {
-            self.offer_anew(number, peer, now);
+            // A standby answers no offer of a trimmed run, so the lake's holder has to ask for those.
+            self.offer_anew(number, peer, number != UPLINK_STREAM, now);
         }
     }
 
-    fn offer_anew(&mut self, number: u16, peer: NodeKey, now: Now) {
+    fn offer_anew(&mut self, number: u16, peer: NodeKey, with_copies: bool, now: Now) {
         if let Some(Some(stream)) = self.streams.get_mut(&number) {
-            stream.kept_first = self.copies.of(number).and_then(|it| it.first());
-            stream.handle_link_up(peer, now);
+            let copies = self.copies.of(number).filter(|_| with_copies);
+            stream.handle_link_up(peer, copies.and_then(SentRows::first), now);
         }
     }
 
@@ -210,7 +211,7 @@ impl Uplink {
         let number = frame.stream().stream;
         if matches!(frame, Frame::Resume { .. }) && self.copies.of(number).is_some() {
             match tail_of(bytes) {
-                Some(Wish::NewOffer) => return self.offer_anew(number, from, now),
+                Some(Wish::NewOffer) => return self.offer_anew(number, from, true, now),
                 Some(Wish::AllRows) => self.rewinders.insert((from, number)),
                 None => self.rewinders.remove(&(from, number)),
             };
@@ -239,7 +240,7 @@ impl Uplink {
         for (peer, is_linked) in self.peers.iter().filter(|_| is_new) {
             stream.add_peer(*peer);
             if *is_linked {
-                stream.handle_link_up(*peer, now);
+                stream.handle_link_up(*peer, None, now);
             }
         }
         stream.handle_appended(seq, now);
@@ -344,10 +345,10 @@ impl Uplink {
         }
     }
 
-    /// Adds the extent to an offer of a sink's stream, whose run begins at `start`.
+    /// Adds the extent to an offer of a stream, whose run begins at `start`.
     fn with_extent(&self, number: u16, start: u64, frame: Bytes) -> Bytes {
         match self.streams.get(&number) {
-            Some(Some(stream)) if number != UPLINK_STREAM && Frame::is_offer(&frame) => {
+            Some(Some(stream)) if Frame::is_offer(&frame) => {
                 with_tail(&frame, &Extent { start, first: stream.first })
             }
             Some(_) | None => frame,
@@ -365,11 +366,11 @@ impl Uplink {
         }
         let (log, identity) = (LogKey::Outbox { stream: number }, self.store.identity());
         let bounds = self.store.log_bounds(log)?;
+        let sent = self.copies.load(&*self.store, number)?;
         let name = if number == UPLINK_STREAM {
             Some(DEFAULT_STREAM_NAME.into())
         } else {
             let mut rows = self.store.read_log(log, bounds.next.saturating_sub(1), 1, 1)?;
-            let sent = self.copies.load(&*self.store, number)?;
             if rows.is_empty() {
                 rows = copies::read((sent, &*self.store), 1..u64::MAX, 1, 1)?.0;
             }

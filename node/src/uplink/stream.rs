@@ -30,8 +30,8 @@ pub(super) struct Stream {
     peers: BTreeMap<NodeKey, bool>,
     /// The first row that is not trimmed.
     pub(super) first: u64,
-    /// The first row of which there is a copy.
-    pub(super) kept_first: Option<u64>,
+    /// The first row of which there is a copy, for the peers that may have lost rows.
+    kept_first: BTreeMap<NodeKey, u64>,
     /// The end of the log as the outlets know it, and as it is.
     pub(super) told: u64,
     pub(super) next: u64,
@@ -68,7 +68,7 @@ impl Stream {
             is_for_all,
             peers: BTreeMap::new(),
             first,
-            kept_first: None,
+            kept_first: BTreeMap::new(),
             told: next,
             next,
             tell_at: None,
@@ -85,10 +85,12 @@ impl Stream {
         self.outlets().for_each(|outlets| outlets.forget_peer(peer));
     }
 
-    pub(super) fn handle_link_up(&mut self, peer: NodeKey, now: Now) {
-        if self.kept_first.is_some() {
-            // Its store may have lost what it has acknowledged.
-            self.outlets().for_each(|outlets| outlets.forget_peer(peer));
+    /// With `kept_first`, the peer is also offered the runs that it has acknowledged, from that row on.
+    pub(super) fn handle_link_up(&mut self, peer: NodeKey, kept_first: Option<u64>, now: Now) {
+        self.kept_first.remove(&peer);
+        if let Some(first) = kept_first {
+            self.kept_first.insert(peer, first);
+            self.outlets().for_each(|outlets| outlets.restart_peer(peer));
         }
         self.add_peer(peer);
         self.handle_link_down(peer);
@@ -199,8 +201,8 @@ impl Stream {
     /// Offers each linked peer the first run that it lacks, and stops offering it those before.
     fn offer(&mut self, now: Now) {
         let last = self.parts.len() - 1 - usize::from(self.joins_until.is_some());
-        let first = self.kept_first.map_or(self.first, |kept| kept.min(self.first));
         for peer in self.peers.iter().filter(|(_, is_linked)| **is_linked).map(|(peer, _)| *peer) {
+            let first = self.kept_first.get(&peer).map_or(self.first, |kept| self.first.min(*kept));
             let lacks = |at: &usize| {
                 let (part, end) = (&self.parts[*at], self.parts[at + 1].run.first);
                 let acked = part

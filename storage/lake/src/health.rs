@@ -13,6 +13,9 @@ const COMMIT_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long a failed read of a watermark counts. Its node asks again every 5 s while it is there.
 const LOAD_FAILURE_TIME: Duration = Duration::from_secs(15);
 
+/// How long the alarm stays after rows were found lacking.
+const GAP_ALARM_TIME: Duration = Duration::from_secs(3_600);
+
 /// Whether rows reach their tables.
 #[derive(Debug, Default)]
 pub struct Health(Mutex<State>);
@@ -23,6 +26,8 @@ struct State {
     commit_since: Option<Instant>,
     commit_error: Option<String>,
     load_error: Option<(Instant, String)>,
+    /// When rows were last found lacking, and how many since the start.
+    gap: Option<(Instant, u64)>,
 }
 
 /// Counts of upkeep since the start.
@@ -68,6 +73,24 @@ impl Health {
         let (at, error) = state.load_error.as_ref()?;
         let is_recent = now.saturating_duration_since(*at) < LOAD_FAILURE_TIME;
         is_recent.then(|| format!("watermarks cannot be read: {error}"))
+    }
+
+    /// The lake lacks rows that their node has trimmed.
+    pub fn handle_gap(&self, rows: u64, now: Instant) {
+        let gap = &mut locked(&self.0).gap;
+        *gap = Some((now, gap.map_or(rows, |(_, before)| before.saturating_add(rows))));
+    }
+
+    /// The alarm for those.
+    #[must_use]
+    pub fn warning(&self, now: Instant) -> Option<String> {
+        let (at, rows) = locked(&self.0).gap?;
+        (now.saturating_duration_since(at) < GAP_ALARM_TIME).then(|| {
+            format!(
+                "the lake lacked {rows} rows that nodes had trimmed: it has gone backwards or is new, or \
+                 a bound dropped them; nodes send what uplink.keep_sent has kept"
+            )
+        })
     }
 
     /// How long the commit under way has taken, with all its retries.

@@ -1,4 +1,4 @@
-//! Copies of the batches that a node has sent to a sink, for a store that loses them.
+//! Copies of the batches that a node has sent to the lake or a sink, for a store that loses them.
 //!
 //! A stream's copies are grouped in *buckets*, which expire whole. One row lists the buckets.
 

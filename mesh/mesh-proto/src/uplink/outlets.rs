@@ -56,6 +56,12 @@ impl Outlets {
         }
     }
 
+    /// This peer may have lost what it has acknowledged. It goes on holding the trim.
+    pub fn restart_peer(&mut self, peer: NodeKey) {
+        self.senders.remove(&peer);
+        self.add_peer(peer);
+    }
+
     /// There is a new link to a cloud peer.
     pub fn handle_link_up(&mut self, peer: NodeKey, now: Now) {
         self.add_peer(peer);

@@ -71,7 +71,7 @@ pub struct AddedBridge {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AddedUplink {
-    /// How long a node keeps the rows that it has sent to a sink.
+    /// How long a node keeps the rows that it has sent to the lake or a sink.
     pub keep_sent: Text<Span>,
 }
 
