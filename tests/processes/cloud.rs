@@ -92,6 +92,13 @@ fn every_selected_record_is_in_the_table_once() {
     let sql = "SELECT count(DISTINCT json) AS texts FROM messages";
     assert_eq!(ask(sql, "csv"), format!("texts\n{n}\n"), "every publication");
 
+    let sql =
+        "SELECT a.seq, b.seq FROM messages a JOIN messages b ON b.seq = a.seq + 1 WHERE a.seq = 1";
+    assert_eq!(
+        serde_json::from_str::<Value>(&ask(sql, "json")).unwrap(),
+        json!([{"a.seq": 1, "b.seq": 2}])
+    );
+
     // What cannot be asked is refused in one line.
     let query = |sql: &str, lake: &str| site.verge_cloud(["query", sql, "--lake", lake]);
     for (sql, says) in [

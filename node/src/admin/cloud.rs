@@ -43,6 +43,8 @@ struct Question {
 struct Rows {
     #[schema(value_type = Vec<Object>)]
     rows: Vec<serde_json::Value>,
+    /// The keys of each row, in order.
+    columns: Vec<String>,
     truncated: bool,
 }
 

@@ -18,7 +18,7 @@ use deltalake::datafusion::error::DataFusionError;
 use deltalake::datafusion::execution::context::SQLOptions;
 use deltalake::datafusion::execution::runtime_env::RuntimeEnv;
 use deltalake::datafusion::physical_plan::SendableRecordBatchStream;
-use deltalake::datafusion::prelude::{DataFrame, SessionConfig, SessionContext};
+use deltalake::datafusion::prelude::{DataFrame, Expr, SessionConfig, SessionContext};
 use futures::StreamExt;
 
 use crate::lake::{Lake, LakeError, load, one_line};
@@ -81,7 +81,9 @@ pub async fn query(
     format: Format,
     out: &mut (impl Write + Send),
 ) -> Result<(), QueryError> {
-    let answer = plan(lake, sql, Arc::default()).await?.execute_stream().await?;
+    let frame = plan(lake, sql, Arc::default()).await?;
+    let frame = if format == Format::Json { with_distinct_names(frame)? } else { frame };
+    let answer = frame.execute_stream().await?;
     match format {
         Format::Table => write_table(answer, out).await,
         Format::Csv => write_csv(answer, out).await,
@@ -109,6 +111,20 @@ pub async fn plan(
     let read_only =
         SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     Ok(context.sql_with_options(sql, read_only).await?)
+}
+
+/// Names columns of one name `TABLE.NAME`, since a JSON object would keep only one of them.
+pub fn with_distinct_names(frame: DataFrame) -> Result<DataFrame, QueryError> {
+    let columns = frame.schema().columns();
+    let is_shared = |name: &str| columns.iter().filter(|column| column.name == name).count() > 1;
+    if !columns.iter().any(|column| is_shared(&column.name)) {
+        return Ok(frame);
+    }
+    let named = columns.iter().map(|column| {
+        let name = if is_shared(&column.name) { column.flat_name() } else { column.name.clone() };
+        Expr::Column(column.clone()).alias(name)
+    });
+    Ok(frame.select(Vec::from_iter(named))?)
 }
 
 /// A session with the tables that `sql` names.

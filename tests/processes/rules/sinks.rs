@@ -174,7 +174,8 @@ fn the_cloud_tier_answers_queries_within_limits() {
             .unwrap();
         (answer.status().as_u16(), answer.body_mut().read_json::<Value>().unwrap())
     };
-    let last = json!({"rows": [{"client_id": "a", "speed": 3.0}, {"client_id": "b", "speed": 2.0}], "truncated": false});
+    let last = json!({"rows": [{"client_id": "a", "speed": 3.0}, {"client_id": "b", "speed": 2.0}],
+        "columns": ["client_id", "speed"], "truncated": false});
     until("the rows are there", || {
         ask(json!({"sql": "SELECT client_id, speed FROM last_state ORDER BY 1"})).1 == last
     });

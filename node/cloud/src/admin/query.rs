@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::Semaphore;
 use verge_lake::lake::Lake;
-use verge_lake::query::{QueryError, plan};
+use verge_lake::query::{QueryError, plan, with_distinct_names};
 
 const TIME_MAX: Duration = Duration::from_secs(30);
 /// Most memory of one query's sorts, joins and aggregates.
@@ -66,13 +66,15 @@ impl Queries {
         })
     }
 
-    /// `{"rows": […], "truncated": …}`
+    /// `{"rows": […], "columns": […], "truncated": …}`
     async fn answer(&self, Question { sql, limit }: Question) -> Result<Vec<u8>, QueryError> {
         let no_disk = DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled);
         let limits = RuntimeEnvBuilder::new().with_memory_limit(MEMORY_BYTES_MAX, 1.0);
         let frame =
             plan(&self.lake, &sql, limits.with_disk_manager_builder(no_disk).build_arc()?).await?;
-        let mut batches = frame.execute_stream().await?;
+        let mut batches = with_distinct_names(frame)?.execute_stream().await?;
+        let columns =
+            json!(Vec::from_iter(batches.schema().fields().iter().map(|field| field.name())));
         let builder = WriterBuilder::new().with_explicit_nulls(true);
         let mut writer = builder.build::<_, JsonArray>(b"{\"rows\":".to_vec());
         let (mut left, mut is_truncated) = (limit.unwrap_or(ROWS_MAX).min(ROWS_MAX), false);
@@ -87,7 +89,8 @@ impl Queries {
             }
         }
         writer.finish()?;
-        Ok([writer.into_inner(), format!(",\"truncated\":{is_truncated}}}").into()].concat())
+        let end = format!(",\"columns\":{columns},\"truncated\":{is_truncated}}}");
+        Ok([writer.into_inner(), end.into()].concat())
     }
 }
 

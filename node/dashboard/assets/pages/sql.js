@@ -40,8 +40,8 @@ export function sqlPage({ root, signal }) {
     const response = await send('POST', 'query', options).catch(ifMissing);
     if (!response) throw new Error(NO_CLOUD);
     const text = await response.text();
-    /** @type {{ rows: Row[], truncated: boolean }} */
-    const { rows, truncated } = JSON.parse(text, keepLongIntegers);
+    /** @type {{ rows: Row[], columns?: string[], truncated: boolean }} */
+    const { rows, columns, truncated } = JSON.parse(text, keepLongIntegers);
     const summary = `${plural(rows.length, 'row')} in ${millis(performance.now() - started)}`;
     fill(
       result,
@@ -52,7 +52,7 @@ export function sqlPage({ root, signal }) {
         ),
       card(
         'Result',
-        resultTable(rows),
+        resultTable(rows, columns ?? Object.keys(rows[0] ?? {})),
         h('small', { class: 'muted' }, summary),
         button('Download JSON', () => download(text)),
       ),
@@ -89,10 +89,11 @@ export function sqlPage({ root, signal }) {
   );
 }
 
-/** @param {Row[]} rows */
-function resultTable(rows) {
-  // A row leaves out its nulls, so any row may be the first to have a column.
-  const names = [...new Set(rows.flatMap(Object.keys))];
+/**
+ * @param {Row[]} rows
+ * @param {string[]} names
+ */
+function resultTable(rows, names) {
   /** @type {Column<Row>[]} */
   const columns = names.map((name) => ({
     title: name,
