@@ -233,11 +233,11 @@ impl Accounts {
     ) -> Option<Op> {
         let mut reports = self.recovered.clone();
         if let Some(open) = &self.open {
-            let report = |(realm, entry): (&Box<str>, &Entry)| {
+            let report = |realm: &str, entry: &Entry| {
                 let peak = entry.account.queued_bytes_peak.load(Ordering::Relaxed);
                 open.report(realm, to, entry.account.totals(now).since(&entry.reported), peak)
             };
-            reports.extend(self.all.iter().filter_map(report));
+            reports.extend(self.all.iter().filter_map(|(realm, entry)| report(realm, entry)));
         }
         let was_stored = std::mem::replace(&mut self.is_stored, !reports.is_empty());
         (was_stored || self.is_stored).then(|| {
@@ -280,13 +280,14 @@ impl Accounts {
     /// Ends the open interval, with a report for each realm that has used anything.
     pub(crate) fn close(&mut self, to: UnixMillis, now: Millis) -> Vec<Report> {
         let Some(open) = &mut self.open else { return Vec::new() };
-        let report = |(realm, Entry { account, reported }): (&Box<str>, &mut Entry)| {
+        let report = |realm: &str, Entry { account, reported }: &mut Entry| {
             let before = std::mem::replace(reported, account.totals(now));
             let queued = account.queued_bytes.load(Ordering::Relaxed);
             let peak = account.queued_bytes_peak.swap(queued, Ordering::Relaxed);
             open.report(realm, to, reported.since(&before), peak)
         };
-        let reports = self.all.iter_mut().filter_map(report).collect();
+        let reports =
+            self.all.iter_mut().filter_map(|(realm, entry)| report(realm, entry)).collect();
         (open.seq, open.from) = (open.seq + 1, to);
         reports
     }
