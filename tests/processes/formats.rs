@@ -83,7 +83,11 @@ fn every_message_in_a_directory_of_an_earlier_format_is_delivered_once() {
         let wanted = ["r/1 retained again", "r/3 retained 3", "r/4 retained 4", "r/5 retained 5"];
         assert_eq!(retained, wanted, "{format}");
 
-        until("everything is settled", || node.get("/api/v1/ledger")["held"] == 0);
+        until("everything is settled", || {
+            // It may still have to answer a PUBREL.
+            busy.work(millis(10));
+            node.get("/api/v1/ledger")["held"] == 0
+        });
         node.balances();
         assert_eq!(node.get("/api/v1/ledger")["settled"]["expired"], 2, "{format}: a/stale, twice");
         // It is of the present format now.

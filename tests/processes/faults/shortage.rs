@@ -88,9 +88,12 @@ fn one_dead_unit_stops_no_regional_node() {
     linked(&[&region, &unit]);
     let mut car = away(&unit, AtLeastOnce);
     routed(&region, "faults/+", &unit);
+    // A link without unanswered data is seen dead much later.
+    let mut probes = Publisher::new(&region, AtLeastOnce, 1);
+    probes.publish_all(&region, 1);
+    until("the link carries messages", || unit.get("/api/v1/ledger")["held"] == 1);
     unit.kill();
-    // An idle link is seen dead much later.
-    Publisher::new(&region, AtLeastOnce, 1).publish_all(&region, 1);
+    probes.publish_all(&region, 1);
     until("the unit is down", || {
         region
             .list("members")
@@ -104,7 +107,7 @@ fn one_dead_unit_stops_no_regional_node() {
     let numbers = received(&mut car, &region);
     let dropped = displaced(&region);
     assert!(numbers.contains(&99_999_999) && numbers.len() > 500, "{}", numbers.len());
-    assert_eq!(numbers.len() + dropped as usize, publisher.taken.len() + 2);
+    assert_eq!(numbers.len() + dropped as usize, publisher.taken.len() + 3);
     region.balances();
 }
 

@@ -434,7 +434,8 @@ pub fn is_served(method: &Method, path: &str) -> bool {
             list == Some("traces") || (list == Some("clients") && path.ends_with("/keepalive"))
         }
         Method::DELETE => {
-            matches!(list, Some("drain" | "traces" | "subscriptions" | "sessions" | "outbox"))
+            matches!(list, Some("drain" | "traces" | "subscriptions" | "sessions"))
+                || path.starts_with("/api/v1/outbox/")
         }
         _ => false,
     }

@@ -57,7 +57,7 @@ pub enum FleetCommand {
         /// A ClientId, or principal/ClientId
         client: String,
     },
-    /// Delete a session, a subscription or a retained message
+    /// Delete sessions, a subscription, a retained message or the rows of an outbox
     Delete(clients::DeleteArgs),
     /// List, declare or delete work queues, and handle their dead letters
     Queues(queues::QueuesArgs),
