@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::certificates::Certificates;
 use crate::ports;
 use crate::programs::{installed, located, output_of, run, servers_dir};
-use crate::time::until;
+use crate::time::{SOON, until, within};
 
 /// The password of the account that a node uses.
 pub(crate) const PASSWORD: &str = "back-end secret";
@@ -368,9 +368,10 @@ impl Server {
         let mut command = self.command(program);
         command.args(args).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         let (log, child) = (self.path("log"), self.child.insert(command.spawn().unwrap()));
-        until("the server listens", || {
+        // Several Java servers may start at once, on two cores.
+        within(3 * SOON, "the server listens", || {
             assert!(child.try_wait().unwrap().is_none(), "{}", fs::read_to_string(&log).unwrap());
-            TcpStream::connect(self.addr).is_ok()
+            TcpStream::connect(self.addr).ok()
         });
     }
 }

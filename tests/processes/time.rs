@@ -25,13 +25,19 @@ pub(crate) fn millis(number: u64) -> Duration {
 
 /// Looks until there is something.
 #[track_caller]
-pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = now() + SOON;
+pub(crate) fn eventually<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
+    within(SOON, what, look)
+}
+
+/// The same, for what takes longer than a moment.
+#[track_caller]
+pub(crate) fn within<T>(limit: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+    let deadline = now() + limit;
     loop {
         if let Some(found) = look() {
             return found;
         }
-        assert!(now() < deadline, "not within {SOON:?}: {what}");
+        assert!(now() < deadline, "not within {limit:?}: {what}");
         pause(LOOK_EVERY);
     }
 }
