@@ -338,7 +338,8 @@ def routes_in_source() -> set[str]:
     """The routes that /openapi.json lacks: the dashboard's, the cloud tier's and those between nodes."""
     source = "".join(file.read_text() for file in (ROOT / "node").rglob("*.rs"))
     constants = dict(re.findall(r'const (\w+): &str = "(/.*)";', source))
-    calls = re.findall(r'\.route\(\s*(?:"(/[^"]*)"|([A-Z_]+)),\s*(?:\w+::)*(\w+)\(', source)
+    route = r'\.route\(\s*(?:"(/[^"]*)"|(?:\w+::)*([A-Z_]+)),\s*(?:\w+::)*(\w+)\('
+    calls = re.findall(route, source)
     return {f"{method.upper()} {path or constants[name]}" for path, name, method in calls}
 
 

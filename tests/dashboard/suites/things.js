@@ -54,7 +54,7 @@ export function thingsSuite() {
     const page = await visit(t, 'jobs');
     await button(page, 'Create job').click();
     await field(page, 'Id').fill('wipers');
-    await field(page, 'Things').fill('van-1\nvan-2\nacme/van, 3\n');
+    await field(page, 'Things').fill('van-1\nvan-2\nacme/van,3\n');
     await field(page, 'Document').fill(JSON.stringify({ operation: HOSTILE }));
     await field(page, 'Percent of the things').fill('0');
     await screenshot(page, 'job-dialog');
