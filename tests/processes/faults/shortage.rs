@@ -88,12 +88,10 @@ fn one_dead_unit_stops_no_regional_node() {
     linked(&[&region, &unit]);
     let mut car = away(&unit, AtLeastOnce);
     routed(&region, "faults/+", &unit);
-    // A link without unanswered data is seen dead much later.
-    let mut probes = Publisher::new(&region, AtLeastOnce, 1);
-    probes.publish_all(&region, 1);
-    until("the link carries messages", || unit.get("/api/v1/ledger")["held"] == 1);
     unit.kill();
-    probes.publish_all(&region, 1);
+    // A link is soon seen dead only by data that is sent well after its last answer.
+    pause(millis(2_500));
+    Publisher::new(&region, AtLeastOnce, 1).publish_all(&region, 1);
     until("the unit is down", || {
         region
             .list("members")
@@ -107,7 +105,7 @@ fn one_dead_unit_stops_no_regional_node() {
     let numbers = received(&mut car, &region);
     let dropped = displaced(&region);
     assert!(numbers.contains(&99_999_999) && numbers.len() > 500, "{}", numbers.len());
-    assert_eq!(numbers.len() + dropped as usize, publisher.taken.len() + 3);
+    assert_eq!(numbers.len() + dropped as usize, publisher.taken.len() + 2);
     region.balances();
 }
 
