@@ -1,6 +1,6 @@
 //! Flushes the store at shutdown, so that the next start has no log to replay.
 
-use rocksdb::FlushOptions;
+use rocksdb::{DB, FlushOptions};
 use verge_storage::{Family, StoreError};
 
 use crate::error;
@@ -15,10 +15,14 @@ impl RocksStore {
     /// # Errors
     /// The disk's. Nothing is lost: all of it is in the log.
     pub fn write_out(&self) -> Result<(), StoreError> {
-        let db = self.db()?;
-        let families = Family::ALL.map(|of| family(&db, of));
-        let mut options = FlushOptions::default();
-        options.set_wait(true);
-        db.flush_cfs_opt(&families, &options).map_err(|error| error::disk(&error))
+        flush_all(&*self.db()?)
     }
+}
+
+/// Writes every memtable out, after which the write-ahead log is deleted.
+pub(crate) fn flush_all(db: &DB) -> Result<(), StoreError> {
+    let families = Family::ALL.map(|of| family(db, of));
+    let mut options = FlushOptions::default();
+    options.set_wait(true);
+    db.flush_cfs_opt(&families, &options).map_err(|error| error::disk(&error))
 }

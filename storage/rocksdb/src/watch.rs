@@ -166,6 +166,10 @@ impl RocksStore {
         let db: &DB = &db;
         thread::scope(|scope| {
             let compacting = scope.spawn(move || {
+                // A single row in a quiet family holds the whole log. The next write reports a failure.
+                if !self.health.is_refusing() {
+                    _ = crate::rest::flush_all(db);
+                }
                 for of in short_lived() {
                     db.compact_range_cf::<&[u8], &[u8]>(family(db, of), None, None);
                 }
