@@ -19,7 +19,8 @@ const SMALL: [&str; 3] = [
     "topics=[{ filter = 'faults/command', class = 'control' }]",
 ];
 
-/// Publishes twice as much as the disk holds, at some 20 MB/s, behind one command.
+/// Publishes twice as much as the disk holds, behind one command. From the alarm on, that is a third of the
+/// small reserve each second.
 fn flood(node: &Node) -> Publisher {
     let mut office = connected(node, "office");
     office.publish("faults/command", "99999999:recall", AtLeastOnce);
@@ -30,7 +31,7 @@ fn flood(node: &Node) -> Publisher {
         let has_dropped = displaced(node) > 0;
         assert!(was_warned || !has_dropped, "no alarm came first");
         was_warned |= node.answer("/readyz").1.contains("disk: ");
-        pause(millis(100));
+        pause(millis(if was_warned { 350 } else { 100 }));
     }
     publisher
 }
