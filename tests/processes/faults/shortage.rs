@@ -86,6 +86,9 @@ fn one_dead_unit_stops_no_regional_node() {
     let Some(_mount) = Mount::tmpfs(&site, "region", DISK_MEGABYTES) else { return };
     let region = site.default_mesh_node("region", "regional", &[]).with(SMALL).started();
     let mut unit = site.default_mesh_node("unit", "rsu", &[&region]).with([SMALL[2]]).started();
+    // Without it the regional node would be cut off, and store each message for backfill too.
+    let living = site.default_mesh_node("living", "rsu", &[&region]).started();
+    linked(&[&region, &living]);
     linked(&[&region, &unit]);
     let mut car = away(&unit, AtLeastOnce);
     routed(&region, "faults/+", &unit);
