@@ -2,6 +2,7 @@
 
 import json
 import os
+import random
 import socket
 import subprocess
 import sys
@@ -14,14 +15,25 @@ from pathlib import Path
 # Generous, because the machine may be busy. No test asserts a duration.
 DEADLINE_SECONDS = 90
 
+PORTS = range(12_000, 20_000)
+
 # Servers are on loopback: ignore any proxy of the environment.
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def free_port(kind=socket.SOCK_STREAM):
-    with socket.socket(type=kind) as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+    """A port below the ephemeral range, reserved by name as in tests/processes/ports.rs."""
+    for port in random.SystemRandom().sample(PORTS, len(PORTS)):
+        with socket.socket(socket.AF_UNIX) as name, socket.socket(type=kind) as probe:
+            try:
+                name.bind(f"\0verge-port-{port}")
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+            # The name is held until this process ends.
+            name.detach()
+            return port
+    raise OSError("no port is free")
 
 
 def is_listening(port):
