@@ -28,7 +28,7 @@ use verge_service::mesh::links::{IdentitySetupError, identity_anew};
 use crate::files::FileService;
 use crate::listener::advertise::Advertiser;
 use crate::listener::terminal::check_feature;
-use crate::listener::{Doorman, ListenError, Listener, Opening};
+use crate::listener::{Doorman, ListenError, Listener, Opening, Stop};
 use crate::mailbox::hub::HubMailbox;
 use crate::radio;
 use crate::tls::live::{Live, Material};
@@ -122,7 +122,7 @@ struct State {
 
 struct Serving {
     listener: Arc<Listener>,
-    stop: watch::Sender<bool>,
+    stop: watch::Sender<Option<Stop>>,
 }
 
 impl Listeners {
@@ -344,8 +344,7 @@ impl Listeners {
     pub fn stop(&self) {
         self.files.iter().for_each(|it| it.stop());
         for one in &self.state.lock().serving {
-            one.stop.send_replace(true);
-            one.listener.refuse_connections();
+            one.stop.send_replace(Some(Stop::Shutdown));
         }
     }
 
@@ -383,7 +382,7 @@ impl State {
         self.next += 1;
         let here = ShardIndex(u16::try_from(index).expect("shards are counted in 16 bits"));
         let listener = Arc::new(listener);
-        let (stop, stopped) = watch::channel(false);
+        let (stop, stopped) = watch::channel(None);
         let doorman = Doorman { here, ..doors.doorman.clone() };
         let opening = Opening { listener: Arc::clone(&listener), doorman, stop: stopped };
         if doors.openings[index].try_send(opening).is_err() {
@@ -536,7 +535,7 @@ impl State {
             // A QUIC listener's clients live on its socket: it takes no others, and keeps its port
             // until the last is gone.
             let Serving { listener, stop } = self.serving.remove(place);
-            stop.send_replace(true);
+            stop.send_replace(Some(Stop::Removed));
             done.changed
                 .push(format!("listener {}: closed, its clients stay", listener.shown_url()));
         }

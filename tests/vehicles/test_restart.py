@@ -1,9 +1,11 @@
 """What a node that stops does to stock clients, to steered ones, and to `$local` subscriptions."""
 
+import socket
+import ssl
 import sys
 from pathlib import Path
 
-from harness import free_port
+from harness import DEADLINE_SECONDS, free_port, is_listening
 from road import Car, Node, Road, road
 
 STOCK = Path(__file__).parent / "stock"
@@ -54,6 +56,21 @@ class Restart(Road):
         own.publish("cmd", "alone")
         for name in clients:
             self.printed(name, "alone")
+
+    def test_a_tls_handshake_that_meets_the_stop_ends_with_close_notify(self):
+        self.make_server_certificate()
+        config = """
+            listeners = ["tls://127.0.0.1:{port}"]
+            tls = { cert = "certs/localhost.pem", key = "certs/localhost.key" }
+        """
+        node = Node(self, "own", config=config)
+        context = ssl.create_default_context(cafile=self.dir / "certs/ca.pem")
+        with socket.create_connection(("127.0.0.1", node.port), DEADLINE_SECONDS) as tcp:
+            self.servers["own"].terminate()
+            self.until("it stops listening", lambda: not is_listening(node.port))
+            with context.wrap_socket(tcp, server_hostname="localhost", suppress_ragged_eofs=False) as tls:
+                tls.sendall(b"\x10\x0f\x00\x04MQTT\x04\x02\x00\x00\x00\x03car")
+                self.assertEqual(tls.recv(1), b"")
 
     def test_only_a_steered_client_is_redirected_unless_the_key_says_all(self):
         own, other = self.pair()

@@ -5,10 +5,12 @@ use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use verge_broker_core::shard::api::ShardIndex;
@@ -20,13 +22,13 @@ use verge_runtime::clock::Clock;
 use super::admit::{Admitted, Origin, admit};
 use super::first_packet::{Verdict, judge};
 use super::gate::{self, Bench, NoBench, Refusal};
-use super::incoming::Incoming;
+use super::incoming::{Accepted, Incoming};
 use super::proxy::{self, ProxyError, Source};
 use super::terminal::{Terminals, Translator, Wire};
 use super::transport::{self, Socket, Transport};
 use super::ws::head::Page;
 use super::ws::{self, Violation, Ws};
-use super::{Arrival, Door, Listener, Place, Room, quic, steps};
+use super::{Arrival, Door, Listener, Place, Room, Stop, quic, steps};
 use crate::access::{Access, PeerCertificate};
 
 /// How long a listener rests when the system gives no more sockets.
@@ -42,7 +44,7 @@ const FAREWELL_BYTES_MAX: u64 = 64 * 1024;
 /// that vehicles use, and short beside the time to connect.
 const FAREWELL: Duration = Duration::from_millis(500);
 
-/// How long a client for which there is no place may take to say CONNECT, and be told so.
+/// How long a client may take to send CONNECT if there is no place for it, or the listener closes.
 const STANDING: Duration = Duration::from_secs(2);
 
 /// Shows arrivals to their shard.
@@ -96,13 +98,15 @@ impl Doorman {
 
     /// Shows an arrival to its shard.
     pub(super) async fn send(&self, shard: ShardIndex, arrival: Arrival) {
-        // The receiver is gone only when the node goes down.
-        let _ = self.shards[usize::from(shard.0)].send(arrival).await;
+        if let Err(SendError(mut late)) = self.shards[usize::from(shard.0)].send(arrival).await {
+            // The node is stopping. One attempt is enough, since the socket's buffer is empty.
+            let _ = late.transport.poll_shutdown(&mut Context::from_waker(Waker::noop()));
+        }
     }
 }
 
-/// Accepts until `stop` is true. Runs on a [`LocalSet`](tokio::task::LocalSet).
-pub async fn serve(listener: Arc<Listener>, doorman: Doorman, mut stop: watch::Receiver<bool>) {
+/// Accepts until `stop` gives a cause. Runs on a [`LocalSet`](tokio::task::LocalSet).
+pub async fn serve(listener: Arc<Listener>, doorman: Doorman, mut stop: watch::Receiver<Option<Stop>>) {
     let socket = match &listener.door {
         Door::Tcp(socket) => socket,
         Door::Quic(door) => {
@@ -116,60 +120,68 @@ pub async fn serve(listener: Arc<Listener>, doorman: Doorman, mut stop: watch::R
             return;
         }
     };
+    let handshakes = watch::Sender::new(());
     loop {
         let accepted = tokio::select! {
             accepted = socket.accept() => accepted,
-            _ = stop.wait_for(|stop| *stop) => return,
+            _ = stop.wait_for(Option::is_some) => break,
         };
         match accepted {
-            Ok((stream, peer)) => {
-                verge_runtime::idle::note_input();
-                steps::small_step().await;
-                let peer = transport::canonical(peer);
-                let Some(place) = listener.take_place(&doorman) else {
-                    turn_away(&listener, &doorman, stream, peer);
-                    continue;
-                };
-                let bench = listener
-                    .take_bench()
-                    .and_then(|mut bench| listener.count_address(&mut bench, peer).map(|()| bench));
-                let bench = match bench {
-                    Ok(bench) => bench,
-                    Err(error) => {
-                        doorman.shared.counters.connection_closed(error.label());
-                        continue;
-                    }
-                };
-                if let Some(shard) = doorman.only_shard().filter(|_| listener.is_plain()) {
-                    let (transport, info) = (Transport::bare(stream), listener.info(peer, None));
-                    let (bytes, bench) = (Vec::new(), Some(Box::new(bench)));
-                    let arrival = Arrival { transport, info, bytes, place, bench, admission: None };
-                    doorman.send(shard, arrival).await;
-                    continue;
-                }
-                let (listener, doorman) = (Arc::clone(&listener), doorman.clone());
-                tokio::task::spawn_local(async move {
-                    if let Err(error) =
-                        welcome(&listener, &doorman, stream, peer, (place, bench)).await
-                    {
-                        doorman.shared.counters.connection_closed(error.label());
-                        if error.is_refused_handshake() {
-                            tracing::info!(listener = %listener.url, %peer, %error, "handshake failed");
-                        } else {
-                            tracing::debug!(listener = %listener.url, %peer, %error, "no connection");
-                        }
-                    }
-                });
+            Ok(accepted) => take(&listener, &doorman, accepted, handshakes.subscribe()).await,
+            Err(error) if rests(&error) => {
+                tracing::warn!(listener = %listener.url, %error, "accepting is paused");
+                sleep(REST).await;
             }
-            Err(_) if *stop.borrow() => return,
-            Err(error) => {
-                if rests(&error) {
-                    tracing::warn!(listener = %listener.url, %error, "accepting is paused");
-                    sleep(REST).await;
-                }
-            }
+            Err(_) => {}
         }
     }
+    if *stop.borrow() != Some(Stop::Shutdown) {
+        return;
+    }
+    // libmosquitto gives up for good if TLS ends without close_notify, so handshakes may finish.
+    for accepted in socket.close() {
+        take(&listener, &doorman, accepted, handshakes.subscribe()).await;
+    }
+    let _ = timeout(STANDING, handshakes.closed()).await;
+}
+
+/// Starts a connection on its way to its shard. `handshake` is dropped once it is there.
+async fn take(
+    listener: &Arc<Listener>,
+    doorman: &Doorman,
+    Accepted { stream, peer }: Accepted,
+    handshake: watch::Receiver<()>,
+) {
+    verge_runtime::idle::note_input();
+    steps::small_step().await;
+    let Some(place) = listener.take_place(doorman) else {
+        return turn_away(listener, doorman, stream, peer);
+    };
+    let bench = listener
+        .take_bench()
+        .and_then(|mut bench| listener.count_address(&mut bench, peer).map(|()| bench));
+    let bench = match bench {
+        Ok(bench) => bench,
+        Err(error) => return doorman.shared.counters.connection_closed(error.label()),
+    };
+    if let Some(shard) = doorman.only_shard().filter(|_| listener.is_plain()) {
+        let (transport, info) = (Transport::bare(stream), listener.info(peer, None));
+        let (bytes, bench) = (Vec::new(), Some(Box::new(bench)));
+        let arrival = Arrival { transport, info, bytes, place, bench, admission: None };
+        return doorman.send(shard, arrival).await;
+    }
+    let (listener, doorman) = (Arc::clone(listener), doorman.clone());
+    tokio::task::spawn_local(async move {
+        if let Err(error) = welcome(&listener, &doorman, stream, peer, (place, bench)).await {
+            doorman.shared.counters.connection_closed(error.label());
+            if error.is_refused_handshake() {
+                tracing::info!(listener = %listener.url, %peer, %error, "handshake failed");
+            } else {
+                tracing::debug!(listener = %listener.url, %peer, %error, "no connection");
+            }
+        }
+        drop(handshake);
+    });
 }
 
 /// Answers the CONNECT of a client for which there is no place, unless too many wait for that.

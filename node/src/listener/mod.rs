@@ -266,16 +266,6 @@ impl Listener {
         before.map_or(keys.is_on(), |before| before.keys != *keys)
     }
 
-    /// Stops listening. Until then the kernel completes connections that nobody accepts, and a client of TLS may take
-    /// their reset for a fatal error.
-    pub(crate) fn refuse_connections(&self) {
-        if let Door::Tcp(socket) = &self.door
-            && let Err(error) = rustix::net::shutdown(socket, rustix::net::Shutdown::Read)
-        {
-            tracing::debug!(listener = %self.url, %error, "a listener cannot be shut down");
-        }
-    }
-
     pub(crate) fn terminals(&self) -> Option<Arc<Terminals>> {
         self.terminals.load_full()
     }
@@ -504,8 +494,17 @@ pub struct Opening {
     pub listener: Arc<Listener>,
     /// Its doorman.
     pub doorman: Doorman,
-    /// True when it is to stop.
-    pub stop: watch::Receiver<bool>,
+    /// Set when it is to stop.
+    pub stop: watch::Receiver<Option<Stop>>,
+}
+
+/// Why a listener stops accepting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    /// A reload has removed it. Another listener may have its socket.
+    Removed,
+    /// The node stops.
+    Shutdown,
 }
 
 #[cfg(test)]

@@ -367,6 +367,7 @@ impl Driver {
             cx.waker().wake_by_ref();
         }
         self.stopping
+            && self.arrivals.is_empty()
             && self.connections.is_empty()
             && self.core.is_idle()
             && self.under_way.is_empty()
@@ -409,6 +410,7 @@ impl Driver {
             };
             if matches!(mail, Mail::Shutdown) {
                 self.stopping = true;
+                self.arrivals.close();
                 self.connections.hurry();
             }
             let span = if let Mail::Handover { from, .. } = &mail {

@@ -32,7 +32,7 @@ use crate::listener::accept::{Doorman, first_packet};
 use crate::listener::admit::{self, Admitted, Origin};
 use crate::listener::gate::{self, Bench, NoBench};
 use crate::listener::transport::{self, Transport};
-use crate::listener::{Arrival, Listener, Place, steps};
+use crate::listener::{Arrival, Listener, Place, Stop, steps};
 use crate::tls::live::Live;
 
 /// Open handshakes beyond which a client must first show that it receives at its address.
@@ -143,7 +143,7 @@ pub(in crate::listener) async fn serve(
     listener: Arc<Listener>,
     door: &Door,
     doorman: Doorman,
-    mut stop: watch::Receiver<bool>,
+    mut stop: watch::Receiver<Option<Stop>>,
 ) {
     let endpoint = match door.open() {
         Ok(endpoint) => endpoint,
@@ -156,7 +156,7 @@ pub(in crate::listener) async fn serve(
     loop {
         let incoming = tokio::select! {
             incoming = endpoint.accept() => incoming,
-            _ = stop.wait_for(|stop| *stop) => break,
+            _ = stop.wait_for(Option::is_some) => break,
         };
         let Some(incoming) = incoming else { break };
         admit(&listener, door, &doorman, &handshakes, incoming);
