@@ -98,15 +98,23 @@ impl Doorman {
 
     /// Shows an arrival to its shard.
     pub(super) async fn send(&self, shard: ShardIndex, arrival: Arrival) {
-        if let Err(SendError(mut late)) = self.shards[usize::from(shard.0)].send(arrival).await {
+        if let Err(SendError(mut late)) = self.shards[usize::from(shard.0)].send(arrival).await
+            && late.transport.closes_in_band()
+        {
             // The node is stopping. One attempt is enough, since the socket's buffer is empty.
             let _ = late.transport.poll_shutdown(&mut Context::from_waker(Waker::noop()));
+            // Closing with unread bytes resets the connection, which would take those words back.
+            sleep(FAREWELL).await;
         }
     }
 }
 
 /// Accepts until `stop` gives a cause. Runs on a [`LocalSet`](tokio::task::LocalSet).
-pub async fn serve(listener: Arc<Listener>, doorman: Doorman, mut stop: watch::Receiver<Option<Stop>>) {
+pub async fn serve(
+    listener: Arc<Listener>,
+    doorman: Doorman,
+    mut stop: watch::Receiver<Option<Stop>>,
+) {
     let socket = match &listener.door {
         Door::Tcp(socket) => socket,
         Door::Quic(door) => {
