@@ -261,7 +261,8 @@ impl Node {
         }
         let exporter =
             Exporter::open(&config, "verge", &shared.spans).map_err(StartError::Access)?;
-        let rules = Rules::open_with(&config, Arc::clone(&shared), &stored_settings);
+        let mesh = links.as_ref().map(|links| links.identity.mesh_fingerprint());
+        let rules = Rules::open(&config, Arc::clone(&shared), &stored_settings, mesh);
         let rules = Arc::new(rules.map_err(StartError::Access)?);
         rules.restore_windows(&*store);
         shared.realms.recover_usage(&*store)?;

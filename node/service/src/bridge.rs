@@ -6,34 +6,48 @@
 //! |---|---|
 //! | `mapping` | rows to messages, and remote topics to local ones |
 //! | `protocol` | the MQTT of one connection, without I/O |
+//! | `link` | its transport |
 //! | `exchange` | connects, and sends rows again or gives them up |
+//! | `sharing`, `lock` | one session at the other broker for all nodes of a mesh |
 //! | `repeats` | a source's last commands, for its next node |
 
 mod exchange;
+mod link;
+mod lock;
 mod mapping;
 mod protocol;
 mod repeats;
+mod sharing;
 
 use std::time::Duration;
 
 use tokio::time::timeout;
-use verge_client::net::{ConnectOptions, Connection, NetError};
+use verge_client::net::{ConnectOptions, Connection, NetError, Transport, open};
 use verge_client::tls::TlsOptions;
 use verge_client::{Address, ClientSession, Publication, Scheme, SessionOptions};
 use verge_config::dataflow::BridgeSection;
-use verge_mqtt_proto::{ProtocolVersion, ReasonCode};
+use verge_model::internal::hash::fnv1a;
+use verge_mqtt_proto::{ProtocolVersion, ReasonCode, TopicName};
 use verge_rules::{Destination, Value};
 use verge_runtime::files::Secret;
 
-pub use self::exchange::{Exchange, Receipt, Report};
+pub use self::exchange::{Exchange, Incoming, Receipt, Report};
 use self::mapping::Mapping;
 pub use self::mapping::MappingError;
+use self::protocol::Message;
+pub use self::sharing::{Sharing, StoredSession};
 
 /// The other broker is asked to keep the messages for a bridge that subscribes without limit.
 const SESSION_EXPIRY_SECS: u32 = u32::MAX;
 
 /// Time for connecting, and for each acknowledgement.
 const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The longest pause between attempts to connect.
+const RECONNECT_MAX: Duration = Duration::from_secs(4);
+
+/// The User Property that names the shared session to which a message must not return.
+const SENT_BY: &str = "verge-bridge";
 
 /// Reasons that refuse one message. After any other, it is sent again.
 const REJECTIONS: [ReasonCode; 4] = [
@@ -63,6 +77,8 @@ pub struct Bridge {
     session: SessionOptions,
     /// Whether the ClientId is configured.
     is_named: bool,
+    /// The ClientId of the session that the nodes of a mesh share.
+    shared_id: Option<String>,
     mapping: Mapping,
 }
 
@@ -98,6 +114,7 @@ impl Bridge {
                 ..SessionOptions::new(&client_id, version)
             },
             is_named: section.client_id.is_some(),
+            shared_id: None,
             mapping: Mapping::new(section)?,
         })
     }
@@ -108,6 +125,46 @@ impl Bridge {
     pub fn with_fallbacks(self, added: &verge_config::internal::AddedBridge) -> Self {
         let fallbacks = added.fallback_urls.iter().filter_map(|it| it.parse().ok()).collect();
         Self { fallbacks, ..self }
+    }
+
+    /// The same, at a node of the mesh with this fingerprint. Nodes share a session if they have the
+    /// same login, and would publish the same messages.
+    #[must_use]
+    pub fn in_mesh(self, section: &BridgeSection, mesh: u64) -> Self {
+        let BridgeSection { name, username, local_topic, remote_prefix, remap, .. } = section;
+        let filters = std::collections::BTreeSet::from_iter(&section.subscribe);
+        let terms = serde_json::json!([mesh, username, filters, local_topic, remote_prefix, remap]);
+        let id = format!("{name}-{:016x}", fnv1a(terms.to_string().into_bytes()));
+        Self { shared_id: (!self.is_named && !filters.is_empty()).then_some(id), ..self }
+    }
+
+    fn is_shared(&self) -> bool {
+        self.shared_id.is_some()
+    }
+
+    /// Marks a message that the shared session would receive: No Local holds only within one session.
+    fn mark_as_own(&self, message: &mut Message) {
+        if let Some(id) = self.shared_id.as_deref().filter(|_| self.mapping.selects(&message.topic))
+        {
+            message.properties.user_properties.push((SENT_BY.into(), id.into()));
+        }
+    }
+
+    fn is_own(&self, message: &Message) -> bool {
+        let mut pairs = message.properties.user_properties.iter();
+        pairs.any(|(name, id)| **name == *SENT_BY && Some(&**id) == self.shared_id.as_deref())
+    }
+
+    /// For each filter, a topic that its messages could get here.
+    #[must_use]
+    pub fn local_topics(&self) -> Vec<TopicName> {
+        self.mapping.examples()
+    }
+
+    async fn open(&self, closed: usize) -> Result<Box<dyn Transport>, String> {
+        let opened = timeout(TIMEOUT, open(self.address_after(closed), &self.connect)).await;
+        let opened = opened.map_err(|_| "no connection in time")?;
+        opened.map(|(transport, _)| transport).map_err(|error| error.to_string())
     }
 
     /// The address for an exchange that has given up so many connections.
@@ -203,15 +260,37 @@ impl Bridge {
         &self.mapping.filters
     }
 
-    /// The options of a node's connection. Without a configured ClientId, one that subscribes ends in `-in`,
-    /// under which the other broker has its queue.
+    /// The ClientId of the session that a node has to itself when it subscribes.
+    #[must_use]
+    pub fn own_client_id(&self) -> String {
+        if self.is_named { self.session.client_id.clone() } else { self.options("in").client_id }
+    }
+
+    /// The ClientId of the session that the nodes of a mesh share, if they do.
+    #[must_use]
+    pub fn shared_client_id(&self) -> Option<&str> {
+        self.shared_id.as_deref()
+    }
+
+    /// The options of a node's connection.
     fn node_options(&self) -> SessionOptions {
-        let subscribes = !self.filters().is_empty();
-        let named = self.options(if subscribes { "in" } else { "out" });
+        if !self.filters().is_empty() {
+            self.persistent(self.shared_id.clone().unwrap_or_else(|| self.own_client_id()))
+        } else if self.is_named {
+            self.session.clone()
+        } else {
+            self.options("out")
+        }
+    }
+
+    /// The options for a session that the other broker keeps.
+    fn persistent(&self, client_id: String) -> SessionOptions {
+        let session_expiry_secs = SESSION_EXPIRY_SECS;
         SessionOptions {
-            clean_start: !subscribes,
-            session_expiry_secs: if subscribes { SESSION_EXPIRY_SECS } else { 0 },
-            ..if self.is_named { self.session.clone() } else { named }
+            client_id,
+            clean_start: false,
+            session_expiry_secs,
+            ..self.session.clone()
         }
     }
 }

@@ -8,11 +8,10 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use verge_broker_core::rules::{Custody, Ingress};
 use verge_broker_core::shard::api::Mail;
-use verge_mqtt_proto::OwnedPublishProperties;
-use verge_rules::action::Publication;
+use verge_broker_core::shared::NodeShared;
 use verge_rules::delivery::Reading;
-use verge_service::bridge::{Bridge, Exchange, Receipt, Report};
-use verge_storage::key::KeyBuf;
+use verge_service::bridge::{Bridge, Exchange, Incoming, Receipt, Report, Sharing, StoredSession};
+use verge_storage::key::{KeyBuf, KeyRange};
 use verge_storage::{Batch, Family, Op};
 
 use super::backlog::Outbox;
@@ -22,12 +21,18 @@ use crate::mailbox::shard::{ShardMail, ShardMailbox};
 /// The connection is not read while so many messages, or bytes, wait for this node's custody.
 const ARRIVING_MAX: (usize, usize) = (1_024, 8 << 20);
 
-/// The start of the key in `meta` of the filters that the other broker may have, as JSON.
+/// The keys in `meta` of the filters that a session at the other broker may have, as JSON: this, the
+/// destination, and for a shared session a slash and its ClientId.
 const FILTERS_PREFIX: &str = "filters/";
+
+/// Most shared sessions that are looked at after a start.
+const SESSIONS_MAX: usize = 64;
 
 /// A bridge of this node, and its counts since the start.
 pub(super) struct NodeBridge {
     pub(super) bridge: Arc<Bridge>,
+    shared: Arc<NodeShared>,
+    pub(super) standby: AtomicU64,
     pub(super) connected: AtomicU64,
     pub(super) sent: AtomicU64,
     pub(super) expired: AtomicU64,
@@ -39,9 +44,18 @@ pub(super) struct NodeBridge {
 type Arriving = (Receipt, usize, oneshot::Receiver<bool>);
 
 impl NodeBridge {
-    pub(super) fn new(bridge: Bridge) -> Self {
-        let (connected, sent, expired, received, skipped) = <_>::default();
-        Self { bridge: Arc::new(bridge), connected, sent, expired, received, skipped }
+    pub(super) fn new(bridge: Bridge, shared: Arc<NodeShared>) -> Self {
+        let (standby, connected, sent, expired, received, skipped) = <_>::default();
+        Self {
+            bridge: Arc::new(bridge),
+            shared,
+            standby,
+            connected,
+            sent,
+            expired,
+            received,
+            skipped,
+        }
     }
 
     pub(super) async fn run(
@@ -49,9 +63,11 @@ impl NodeBridge {
         (shard, outbox): (ShardMailbox, Outbox),
         mut stream: Reader,
     ) {
-        let removed = self.removed_filters(&outbox).await;
-        let removed = removed.map_err(|cause| stream.note_failure(cause)).unwrap_or_default();
-        let mut exchange = Exchange::of_node(Arc::clone(&self.bridge), removed);
+        let stored = self.stored_sessions(&outbox).await;
+        let stored = stored.map_err(|cause| stream.note_failure(cause)).unwrap_or_default();
+        let (mut exchange, this) = (Exchange::of_node(Arc::clone(&self.bridge)), Arc::clone(&self));
+        let declines = move || this.lack_of_grant();
+        let mut sharing = Sharing::new(Arc::clone(&self.bridge), stored, declines, &mut exchange);
         let (mut rows, mut may_have_rows) = (BTreeMap::<u64, Bytes>::new(), true);
         let mut looks = verge_runtime::idle::Pace::new(POLL_EVERY);
         let (mut arriving, mut arriving_bytes) = (VecDeque::<Arriving>::new(), 0);
@@ -92,7 +108,7 @@ impl NodeBridge {
                     }
                     continue;
                 }
-                reports = exchange.next(), if reads => reports,
+                reports = sharing.next(&mut exchange), if reads => reports,
                 () = tokio::task::yield_now(), if has_room && may_have_rows => continue,
                 () = looks.tick(), if has_room => {
                     may_have_rows = true;
@@ -100,6 +116,7 @@ impl NodeBridge {
                 }
             };
             self.connected.store(exchange.is_connected().into(), Ordering::Relaxed);
+            self.standby.store(sharing.is_standby().into(), Ordering::Relaxed);
             for report in reports {
                 match report {
                     Report::Failing(cause) => stream.note_failure(cause),
@@ -109,14 +126,26 @@ impl NodeBridge {
                         stream.give_up((seq, rows.remove(&seq).unwrap_or_default()), reason);
                     }
                     Report::Received(receipt, message) => {
-                        let bytes = message.as_ref().map_or(0, |it| it.0.payload.len());
+                        let bytes = match &message {
+                            Incoming::Message(message) => message.0.payload.len(),
+                            Incoming::Skipped(_) | Incoming::Own => 0,
+                        };
                         arriving_bytes += bytes;
                         arriving.push_back((receipt, bytes, self.publish(message, &shard)));
                     }
                     Report::Unsubscribed => {
-                        let stored = self.store_filters(&outbox, self.bridge.filters()).await;
-                        stored.unwrap_or_else(|cause| stream.note_failure(cause));
+                        let op = self.put_filters(self.bridge.filters());
+                        commit(&outbox, op)
+                            .await
+                            .unwrap_or_else(|cause| stream.note_failure(cause));
                     }
+                    Report::Retired(client_id) => {
+                        let op = Op::Delete { family: Family::Meta, key: self.key(&client_id) };
+                        commit(&outbox, op)
+                            .await
+                            .unwrap_or_else(|cause| stream.note_failure(cause));
+                    }
+                    Report::Subscribed => {}
                     Report::Working | _ => stream.note_success(),
                 }
             }
@@ -124,21 +153,18 @@ impl NodeBridge {
     }
 
     /// The answer comes when this node has custody of a message, or has skipped it.
-    fn publish(
-        &self,
-        message: Result<Box<(Publication, OwnedPublishProperties)>, String>,
-        shard: &ShardMailbox,
-    ) -> oneshot::Receiver<bool> {
+    fn publish(&self, message: Incoming, shard: &ShardMailbox) -> oneshot::Receiver<bool> {
         let ((answer, is_taken), source) = (oneshot::channel(), self.bridge.destination().clone());
         let custody = Custody(Box::new(move |is_taken| answer.send(is_taken).unwrap_or_default()));
         match message {
-            Ok(message) => {
+            Incoming::Own => custody.0(true),
+            Incoming::Message(message) => {
                 self.received.fetch_add(1, Ordering::Relaxed);
                 let (publication, properties) = *message;
                 let ingress = Ingress { source, publication, properties, custody };
                 shard.put(ShardMail(Mail::Ingress(Box::new(ingress))));
             }
-            Err(cause) => {
+            Incoming::Skipped(cause) => {
                 let skipped = self.skipped.fetch_add(1, Ordering::Relaxed) + 1;
                 if skipped.is_power_of_two() {
                     tracing::warn!(from = %source, cause, skipped, "a message is skipped");
@@ -149,28 +175,65 @@ impl NodeBridge {
         is_taken
     }
 
-    /// The filters of earlier configurations. Notes the present ones before they are subscribed to.
-    async fn removed_filters(&self, outbox: &Outbox) -> Result<Vec<String>, String> {
-        let stored = outbox.store.get(Family::Meta, &self.key()).map_err(|it| it.to_string())?;
-        let stored = stored.and_then(|json| serde_json::from_slice(&json).ok());
-        let (stored, present): (BTreeSet<String>, _) =
-            (stored.unwrap_or_default(), self.bridge.filters());
-        if present.iter().any(|filter| !stored.contains(filter)) {
-            let all: BTreeSet<String> = stored.iter().chain(present).cloned().collect();
-            self.store_filters(outbox, &Vec::from_iter(all)).await?;
+    /// A node that would drop the messages must not receive them for the others.
+    fn lack_of_grant(&self) -> Option<String> {
+        let (grants, node) = (&self.shared.grants, self.shared.node);
+        let mut topics = self.bridge.local_topics().into_iter();
+        let topic = topics.find(|topic| {
+            grants.is_enforced() && !grants.may_publish(node, None, topic.as_str())
+        })?;
+        Some(format!(
+            "no node receives its messages: this one's grant lacks --publish for topics like {topic}"
+        ))
+    }
+
+    /// The sessions that this node has used. Notes the present filters before they are subscribed to.
+    async fn stored_sessions(&self, outbox: &Outbox) -> Result<Vec<StoredSession>, String> {
+        let own = self.bridge.own_client_id();
+        let prefix = self.key(&own);
+        let rows = outbox.store.scan(Family::Meta, &KeyRange::prefix(&prefix), SESSIONS_MAX);
+        let session = |(key, json): &(Bytes, Bytes)| {
+            let client_id = match str::from_utf8(&key[prefix.len()..]).ok()? {
+                "" => own.clone(),
+                rest => rest.strip_prefix('/')?.to_owned(),
+            };
+            let filters: Vec<String> = serde_json::from_slice(json).ok()?;
+            (!filters.is_empty()).then_some(StoredSession { client_id, filters })
+        };
+        let stored = Vec::from_iter(
+            rows.map_err(|error| error.to_string())?.rows.iter().filter_map(session),
+        );
+        let present = stored.iter().filter(|session| session.client_id == self.client_id());
+        let known = BTreeSet::from_iter(present.flat_map(|session| &session.filters));
+        if self.bridge.filters().iter().any(|filter| !known.contains(filter)) {
+            let all = BTreeSet::from_iter(known.into_iter().chain(self.bridge.filters()));
+            commit(outbox, self.put_filters(&Vec::from_iter(all.into_iter().cloned()))).await?;
         }
-        Ok(stored.into_iter().filter(|filter| !present.contains(filter)).collect())
+        Ok(stored)
     }
 
-    async fn store_filters(&self, outbox: &Outbox, filters: &[String]) -> Result<(), String> {
-        let (mut batch, value) = (Batch::new(), serde_json::json!(filters).to_string().into());
-        batch.push(Op::Put { family: Family::Meta, key: self.key(), value });
-        outbox.commit(batch).await
+    fn client_id(&self) -> String {
+        self.bridge.shared_client_id().map_or_else(|| self.bridge.own_client_id(), str::to_owned)
     }
 
-    fn key(&self) -> KeyBuf {
-        KeyBuf::from_slice(format!("{FILTERS_PREFIX}{}", self.bridge.destination()).as_bytes())
+    fn put_filters(&self, filters: &[String]) -> Op {
+        let value = serde_json::json!(filters).to_string().into();
+        Op::Put { family: Family::Meta, key: self.key(&self.client_id()), value }
     }
+
+    fn key(&self, client_id: &str) -> KeyBuf {
+        let mut key = format!("{FILTERS_PREFIX}{}", self.bridge.destination());
+        if client_id != self.bridge.own_client_id() {
+            key = format!("{key}/{client_id}");
+        }
+        KeyBuf::from_slice(key.as_bytes())
+    }
+}
+
+async fn commit(outbox: &Outbox, op: Op) -> Result<(), String> {
+    let mut batch = Batch::new();
+    batch.push(op);
+    outbox.commit(batch).await
 }
 
 fn count(counter: &AtomicU64, row: Option<Bytes>) {

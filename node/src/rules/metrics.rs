@@ -39,6 +39,9 @@ impl Rules {
             self.bridges.iter().map(|it| (("destination", &**it.bridge.destination().text()), it));
         let connected =
             bridges.clone().map(|(name, it)| (vec![name], it.connected.load(Ordering::Relaxed)));
+        let standby = bridges
+            .clone()
+            .map(|(name, bridge)| (vec![name], bridge.standby.load(Ordering::Relaxed)));
         let crossed = bridges.flat_map(|(name, it)| {
             [
                 ("sent", &it.sent),
@@ -51,6 +54,11 @@ impl Rules {
         [
             family("uplink_rows", "Messages of uplink.select that wait for the cloud tier", uplink),
             family("bridge_connected", "Whether a bridge has a connection", connected),
+            family(
+                "bridge_standby",
+                "Whether this node leaves a bridge's incoming messages to another",
+                standby,
+            ),
             family("bridge_messages_total", "Messages of each bridge, by result", crossed),
             family("rule_results_total", "Inputs and actions of each rule, by result", counts),
             family(

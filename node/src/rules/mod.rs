@@ -34,7 +34,6 @@ use tokio::sync::watch;
 use verge_broker_core::rules::Engine;
 use verge_broker_core::shard::api::Mail;
 use verge_broker_core::shared::NodeShared;
-use verge_config::Config;
 pub use verge_config::catalog::Catalog;
 use verge_config::internal::Configuration;
 use verge_connect::web::blocking;
@@ -97,35 +96,34 @@ struct Entries {
 }
 
 impl Rules {
-    /// Reads schemas and secrets, and puts the configured and the stored rules in force.
+    /// Reads schemas and secrets, and puts the configured and the stored rules in force. `mesh` is the
+    /// fingerprint of the node's mesh.
     ///
     /// # Errors
     /// One line that names the key and the cause.
-    pub fn open(
-        config: &Config,
-        shared: Arc<NodeShared>,
-        stored: &[Setting],
-    ) -> Result<Self, String> {
-        Self::open_with(&config.clone().into(), shared, stored)
-    }
-
-    pub(crate) fn open_with(
+    pub(crate) fn open(
         config: &Configuration,
         shared: Arc<NodeShared>,
         stored: &[Setting],
+        mesh: Option<u64>,
     ) -> Result<Self, String> {
         let webhooks = config.webhooks.iter().enumerate().map(|(index, section)| {
             Webhook::new(&format!("webhooks[{index}]"), section, config.added.webhook(index))
                 .map(Arc::new)
         });
         let bridges = config.bridges.iter().enumerate().map(|(index, section)| {
-            Bridge::new(&format!("bridges[{index}]"), section, config.node.id.as_str())
-                .map(|bridge| bridge.with_fallbacks(&config.added.bridge(index)))
-                .map(|bridge| Arc::new(NodeBridge::new(bridge)))
+            let bridge =
+                Bridge::new(&format!("bridges[{index}]"), section, config.node.id.as_str())?
+                    .with_fallbacks(&config.added.bridge(index));
+            let bridge = match mesh {
+                Some(mesh) => bridge.in_mesh(section, mesh),
+                None => bridge,
+            };
+            Ok::<_, String>(Arc::new(NodeBridge::new(bridge, Arc::clone(&shared))))
         });
         let this = Self {
             catalog: Catalog::load(config)?,
-            shared,
+            shared: Arc::clone(&shared),
             node: (
                 config.node.id.to_string(),
                 config.node.role.as_str(),

@@ -6,6 +6,7 @@ use verge_mqtt_proto::QoS;
 
 use super::{configured, connected, republish, rule, subscriber};
 use crate::client::Client;
+use crate::node::{Node, linked};
 use crate::ports;
 use crate::programs::{Running, installed, output_of};
 use crate::site::Site;
@@ -132,4 +133,82 @@ fn a_bridge_passes_what_it_cannot_carry_and_ends_removed_filters() {
     there.settle();
     assert_eq!(here.next().text(), r#"{"topic":"new/a"}"#);
     assert_eq!(node.metric("verge_bridge_messages_total", "skipped"), 1);
+}
+
+fn city(far: SocketAddr, filter: &str) -> String {
+    let out = rule("out", "SELECT * FROM 'road/up'", "{ type = 'bridge', name = 'b' }");
+    format!(
+        "[[bridges]]\nname = 'b'\nurl = 'tcp://{far}'\nsubscribe = ['road/#', '{filter}']\n{out}"
+    )
+}
+
+fn tell(broker: &mut Client, texts: &[&str]) {
+    texts.iter().for_each(|text| broker.publish("road/works", text, QoS::AtLeastOnce));
+    broker.settle();
+}
+
+fn receives(node: &Node) -> bool {
+    node.metric("verge_bridge_connected", "bridge:b") == 1
+        && node.metric("verge_bridge_standby", "bridge:b") == 0
+}
+
+#[test]
+fn nodes_that_bridge_one_broker_bring_a_message_once_and_a_cabinet_keeps_its_own() {
+    let (site, far, cabinet) = (Site::new(), ports::free(), ports::free());
+    let _brokers = [far, cabinet].map(|at| mosquitto(&site, at, ""));
+    let [mut there, mut signal] = [far, cabinet].map(|at| client(at, "there"));
+    there.publish_with("road/sign", "retained", QoS::AtLeastOnce, true);
+    there.settle();
+    let unit = configured(&site, site.mesh_node("unit", "rsu", &[]), &city(cabinet, "x")).started();
+    let mut car = subscriber(&unit, "car", "road/#");
+    until("the unit receives", || receives(&unit));
+    let mut nodes = ["a", "b"].map(|name| {
+        configured(&site, site.mesh_node(name, "rsu", &[&unit]), &city(far, "x")).started()
+    });
+    linked(&[&unit, &nodes[0], &nodes[1]]);
+    assert_eq!(car.next().text(), "retained");
+    nodes.sort_by_key(|node| node.metric("verge_bridge_standby", "bridge:b"));
+
+    // It goes out by the standby's connection, and must not come back by the other's.
+    let mut sender = connected(&nodes[1], "sender");
+    sender.publish("road/up", "out", QoS::AtLeastOnce);
+    sender.settle();
+    assert_eq!(car.next().text(), "out");
+    there.work_until("it has crossed", |there| there.has_received("out"));
+    tell(&mut there, &["1", "2"]);
+    assert_eq!([car.next(), car.next()].map(|message| message.text().to_owned()), ["1", "2"]);
+    tell(&mut signal, &["green"]);
+    assert_eq!(car.next().text(), "green");
+
+    nodes[0].kill();
+    tell(&mut there, &["3", "4"]);
+    let mut texts =
+        std::iter::repeat_with(|| car.next().text().to_owned()).filter(|text| text != "retained");
+    assert_eq!([texts.next().unwrap(), texts.next().unwrap()], ["3", "4"]);
+}
+
+#[test]
+fn a_bridge_empties_its_old_session_before_it_uses_another() {
+    let (site, far) = (Site::new(), ports::free());
+    let _far = mosquitto(&site, far, "");
+    let mut there = client(far, "there");
+    let own = city(far, "x").replace("name = 'b'\nurl", "name = 'b'\nclient_id = 'n-b-in'\nurl");
+    let mut node = configured(&site, site.mesh_node("n", "rsu", &[]), &own).started();
+    let mut car = subscriber(&node, "car", "road/#");
+    for filter in ["x", "y"] {
+        there.publish_with("road/sign", filter, QoS::AtLeastOnce, true);
+        there.settle();
+        while car.next().text() != filter {}
+        there.publish_with("road/sign", "", QoS::AtLeastOnce, true);
+        there.settle();
+        while !car.next().text().is_empty() {}
+        assert!(node.terminate().success());
+        tell(&mut there, &["waiting"]);
+        site.configure("n", &city(far, filter));
+        node.start();
+        car.connect(node.mqtt);
+        while car.next().text() != "waiting" {}
+        tell(&mut there, &["later"]);
+        assert_eq!(car.next().text(), "later");
+    }
 }

@@ -6,11 +6,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Buf as _;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::time::{sleep, timeout};
 use verge_client::SessionOptions;
-use verge_client::net::{Transport, open};
+use verge_client::net::Transport;
 use verge_model::{Millis, UnixMillis};
 use verge_mqtt_proto::{OwnedPublishProperties, PacketId, ReasonCode};
 use verge_rules::Value;
@@ -18,16 +16,11 @@ use verge_rules::action::Publication;
 use verge_rules::delivery::{Lanes, Outcome, Reading, pause_after};
 use verge_runtime::clock::{instant, wall};
 
+use super::link::Link;
 use super::mapping::{MappingError, Outgoing};
 use super::protocol::{Event, Fault, Protocol, WINDOW};
 use super::repeats::{Repeats, name_command};
-use super::{Bridge, REJECTIONS, TIMEOUT};
-
-/// The longest pause between attempts to connect.
-const RECONNECT_MAX: Duration = Duration::from_secs(4);
-
-/// No message is written behind so many bytes that wait for the transport.
-const OUTPUT_BYTES_MAX: usize = 64 << 10;
+use super::{Bridge, RECONNECT_MAX, REJECTIONS, TIMEOUT};
 
 /// Rows are taken while fewer than these, with fewer bytes, are not settled.
 const OPEN_MAX: (usize, usize) = (1_024, 16 << 20);
@@ -57,10 +50,51 @@ pub enum Report {
     Expired(u64),
     /// A row is given up, and why.
     Dead(u64, String),
-    /// A message to publish here and its other properties, or why it is skipped.
-    Received(Receipt, Result<Box<(Publication, OwnedPublishProperties)>, String>),
+    /// A message has come. It is to be acknowledged in any case.
+    Received(Receipt, Incoming),
+    /// The broker has answered the SUBSCRIBE.
+    Subscribed,
     /// The broker has dropped the removed filters.
     Unsubscribed,
+    /// The earlier session with this ClientId is empty, and has no subscriptions.
+    Retired(String),
+}
+
+/// A message from the other broker.
+#[derive(Debug)]
+pub enum Incoming {
+    /// What to publish here, and its other properties.
+    Message(Box<(Publication, OwnedPublishProperties)>),
+    /// It cannot be published, and why.
+    Skipped(String),
+    /// Another node of this mesh has sent it.
+    Own,
+}
+
+/// What an exchange connects as.
+pub(super) struct Session {
+    pub(super) options: SessionOptions,
+    pub(super) filters: Vec<String>,
+    /// The filters to unsubscribe from.
+    pub(super) removed: Vec<String>,
+    pub(super) duty: Duty,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Duty {
+    /// It does not connect.
+    Wait,
+    /// It keeps its rows.
+    Receive,
+    Exchange,
+    /// Another node receives for it, and is to know its messages.
+    Send,
+}
+
+impl Session {
+    pub(super) fn new(options: SessionOptions, duty: Duty) -> Self {
+        Self { options, filters: Vec::new(), removed: Vec::new(), duty }
+    }
 }
 
 /// What [`Exchange::acknowledge`] needs: the number of the connection, and the packet identifier.
@@ -70,9 +104,9 @@ pub struct Receipt(u64, Option<PacketId>);
 /// The rows of a bridge that are not settled, and its connection.
 pub struct Exchange {
     bridge: Arc<Bridge>,
-    options: SessionOptions,
-    filters: Vec<String>,
-    removed: Vec<String>,
+    session: Session,
+    /// Messages of this connection that were reported and are not acknowledged.
+    pub(super) unacknowledged: usize,
     lanes: Lanes,
     rows: BTreeMap<u64, Outgoing>,
     bytes: usize,
@@ -110,24 +144,12 @@ enum State {
     Open(Box<Link>),
 }
 
-struct Link {
-    protocol: Protocol,
-    reader: ReadHalf<Box<dyn Transport>>,
-    writer: WriteHalf<Box<dyn Transport>>,
-    is_flushed: bool,
-    opened_at: Millis,
-    written_at: Millis,
-    /// When the transport last moved bytes, or an answer was first awaited.
-    active_at: Millis,
-    is_pinged: bool,
-}
-
 impl Exchange {
-    /// The exchange of a node. It pipelines rows, subscribes, and unsubscribes from `removed`.
+    /// The exchange of a node. It pipelines rows, and connects as its [`Sharing`](super::Sharing) says.
     #[must_use]
-    pub fn of_node(bridge: Arc<Bridge>, removed: Vec<String>) -> Self {
-        let (options, filters) = (bridge.node_options(), bridge.filters().to_vec());
-        Self { filters, removed, ..Self::new(bridge, options, true) }
+    pub fn of_node(bridge: Arc<Bridge>) -> Self {
+        let session = Session::new(bridge.session.clone(), Duty::Wait);
+        Self::new(bridge, session, true)
     }
 
     /// The exchange of a source. It has one message of each topic in flight, so that a refusal
@@ -137,15 +159,14 @@ impl Exchange {
         let options = bridge.options(name);
         let source = options.version.is_v5().then(|| name.to_owned());
         let repeats = (source.is_some() && !bridge.fallbacks.is_empty()).then(Repeats::default);
-        Self { source, repeats, ..Self::new(bridge, options, false) }
+        Self { source, repeats, ..Self::new(bridge, Session::new(options, Duty::Exchange), false) }
     }
 
-    fn new(bridge: Arc<Bridge>, options: SessionOptions, is_pipelined: bool) -> Self {
+    fn new(bridge: Arc<Bridge>, session: Session, is_pipelined: bool) -> Self {
         Self {
             bridge,
-            options,
-            filters: Vec::new(),
-            removed: Vec::new(),
+            session,
+            unacknowledged: 0,
             lanes: Lanes::over_one_connection(WINDOW.into(), is_pipelined),
             rows: BTreeMap::new(),
             bytes: 0,
@@ -222,11 +243,27 @@ impl Exchange {
 
     /// Acknowledges a message, unless its connection has ended. Call it in the order of arrival.
     pub fn acknowledge(&mut self, Receipt(connection, id): Receipt) {
-        if let (State::Open(link), Some(id), true) =
-            (&mut self.state, id, connection == self.connections)
-            && let Err(fault) = link.protocol.acknowledge(id)
-        {
-            self.close(fault.to_string());
+        let State::Open(link) = &mut self.state else { return };
+        if connection == self.connections {
+            self.unacknowledged -= 1;
+            if let Some(Err(fault)) = id.map(|id| link.protocol.acknowledge(id)) {
+                self.close(fault.to_string());
+            }
+        }
+    }
+
+    /// Whether it waits to connect again.
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self.state, State::Closed(_))
+    }
+
+    /// Ends the connection, if there is one, and goes on with another session.
+    pub(super) fn switch_to(&mut self, session: Session) {
+        self.session = session;
+        if let State::Open(link) = std::mem::replace(&mut self.state, State::Closed(Millis(0))) {
+            for row in link.protocol.in_flight() {
+                self.settle(row, Outcome::Unavailable("the bridge has reconnected".to_owned()));
+            }
         }
     }
 
@@ -274,8 +311,14 @@ impl Exchange {
     }
 
     fn has_work(&self) -> bool {
-        !(self.rows.is_empty() && self.filters.is_empty())
-            || self.repeats.as_ref().is_some_and(Repeats::is_any_due)
+        match self.session.duty {
+            Duty::Wait => false,
+            Duty::Receive => true,
+            Duty::Exchange | Duty::Send => {
+                !(self.rows.is_empty() && self.session.filters.is_empty())
+                    || self.repeats.as_ref().is_some_and(Repeats::is_any_due)
+            }
+        }
     }
 
     async fn step(&mut self) -> Result<(), String> {
@@ -291,27 +334,16 @@ impl Exchange {
                     if may_be_gone && !is_listening(bridge.address_after(closed)).await {
                         return Err("the broker is gone".to_owned());
                     }
-                    let opened =
-                        timeout(TIMEOUT, open(bridge.address_after(closed), &bridge.connect)).await;
-                    let opened = opened.map_err(|_| "no connection in time")?;
-                    opened.map(|(transport, _)| transport).map_err(|error| error.to_string())
+                    bridge.open(closed).await
                 }));
             }
             State::Opening(opening) => {
-                let (reader, writer) = tokio::io::split(opening.await?);
-                let protocol = Protocol::new(&self.options, self.is_flagged);
-                let (protocol, now) = (protocol.map_err(|it| it.to_string())?, self.now());
+                let transport = opening.await?;
+                let protocol = Protocol::new(&self.session.options, self.is_flagged);
+                let link =
+                    Link::new(protocol.map_err(|fault| fault.to_string())?, transport, self.now());
                 (self.connections, self.refusal) = (self.connections + 1, None);
-                self.state = State::Open(Box::new(Link {
-                    protocol,
-                    reader,
-                    writer,
-                    is_flushed: true,
-                    opened_at: now,
-                    written_at: now,
-                    active_at: now,
-                    is_pinged: false,
-                }));
+                (self.state, self.unacknowledged) = (State::Open(Box::new(link)), 0);
             }
             State::Open(_) => {
                 let outcome = self.serve().await;
@@ -334,8 +366,11 @@ impl Exchange {
 
     async fn serve(&mut self) -> Result<(), String> {
         self.subscribe_if_due().map_err(|it| it.to_string())?;
-        self.send_rows();
-        let (start, rows_due) = (self.start, self.lanes.poll_timeout());
+        let sends = self.session.duty != Duty::Receive;
+        if sends {
+            self.send_rows();
+        }
+        let (start, rows_due) = (self.start, self.lanes.poll_timeout().filter(|_| sends));
         let State::Open(link) = &mut self.state else { return Ok(()) };
         if self.reports.is_empty() {
             let rows_due = rows_due.filter(|_| link.has_room());
@@ -360,7 +395,7 @@ impl Exchange {
                 .take_if(|at| first.is_none_or(|row| row.made_at > *at))
                 .is_some()
         {
-            link.protocol.subscribe(&self.filters, &self.removed)?;
+            link.protocol.subscribe(&self.session.filters, &self.session.removed)?;
         }
         Ok(())
     }
@@ -380,7 +415,7 @@ impl Exchange {
             && link.has_room()
             && let Some(id) = self.lanes.poll(now)
         {
-            let Some(message) = self.rows.get(&id).and_then(|row| row.at(wall)) else {
+            let Some(mut message) = self.rows.get(&id).and_then(|row| row.at(wall)) else {
                 // It says nothing about the broker.
                 self.lanes.handle(id, (Outcome::Rejected(String::new()), None), now);
                 self.remove(id, Report::Expired(id));
@@ -388,6 +423,9 @@ impl Exchange {
             };
             if !link.awaits_answer() {
                 link.active_at = now;
+            }
+            if self.session.duty == Duty::Send {
+                self.bridge.mark_as_own(&mut message);
             }
             if let Some(reason) = link.protocol.publish(id, &message) {
                 self.answered(id, reason);
@@ -400,9 +438,13 @@ impl Exchange {
             Event::Accepted => {
                 let may_retain =
                     !self.has_room() || self.rows.values().any(|row| row.message.retain);
-                self.subscribes_after = Some(if may_retain { wall() } else { UnixMillis(0) });
+                let waits = may_retain && self.session.duty == Duty::Exchange;
+                self.subscribes_after = Some(if waits { wall() } else { UnixMillis(0) });
                 self.subscribe_if_due()?;
-                if !(self.is_flagged || self.options.version.is_v5() || self.filters.is_empty()) {
+                if !(self.is_flagged
+                    || self.session.options.version.is_v5()
+                    || self.session.filters.is_empty())
+                {
                     let to = self.bridge.destination();
                     tracing::warn!(%to, "connected without the bridge flag: the broker may echo messages");
                 }
@@ -411,19 +453,32 @@ impl Exchange {
             Event::Answered(REPEAT, _) => {}
             Event::Answered(id, reason) => self.answered(id, reason),
             Event::Received(id, message) => {
-                let local = message
-                    .and_then(|it| self.bridge.mapping.inward(it).map_err(|it| it.to_string()))
-                    .map(Box::new);
+                self.unacknowledged += 1;
+                let is_own = message.as_ref().is_ok_and(|(message, _)| self.bridge.is_own(message));
+                let inward = |message| {
+                    self.bridge.mapping.inward(message).map_err(|error| error.to_string())
+                };
+                let local = match is_own {
+                    true => Incoming::Own,
+                    false => message
+                        .and_then(inward)
+                        .map_or_else(Incoming::Skipped, |local| Incoming::Message(Box::new(local))),
+                };
                 self.reports.push(Report::Received(Receipt(self.connections, id), local));
             }
             Event::Subscribed(refused) => {
                 self.refusal = refused.first().and_then(|(at, reason)| {
-                    Some(format!("subscribe: {:?}: {}", self.filters.get(*at)?, reason.name()))
+                    Some(format!(
+                        "subscribe: {:?}: {}",
+                        self.session.filters.get(*at)?,
+                        reason.name()
+                    ))
                 });
                 self.reports.extend(self.refusal.clone().map(Report::Failing));
+                self.reports.push(Report::Subscribed);
             }
             Event::Unsubscribed => {
-                self.removed.clear();
+                self.session.removed.clear();
                 self.reports.push(Report::Unsubscribed);
             }
         }
@@ -473,63 +528,4 @@ impl Exchange {
 async fn is_listening(address: &verge_client::Address) -> bool {
     let connect = tokio::net::TcpStream::connect((address.host.as_str(), address.port));
     timeout(PROBE_TIMEOUT, connect).await.is_ok_and(|it| it.is_ok())
-}
-
-impl Link {
-    fn has_room(&self) -> bool {
-        self.protocol.has_room() && self.protocol.output.len() < OUTPUT_BYTES_MAX
-    }
-
-    fn awaits_answer(&self) -> bool {
-        self.is_pinged || !self.protocol.is_accepted() || self.protocol.in_flight().len() > 0
-    }
-
-    /// Waits once for the transport, the keep alive, or `due`.
-    async fn turn(&mut self, due: Option<Millis>, now: impl Fn() -> Millis) -> Result<(), String> {
-        let keep_alive = Duration::from_secs(self.protocol.keep_alive_secs.into());
-        let ping_at = (!keep_alive.is_zero() && !self.is_pinged && self.protocol.is_accepted())
-            .then(|| self.written_at + keep_alive / 2);
-        let late_at = self.awaits_answer().then(|| self.active_at + TIMEOUT);
-        let wake = [due, ping_at, late_at].into_iter().flatten().min();
-        let Self { protocol: Protocol { input, output, .. }, reader, writer, is_flushed, .. } =
-            self;
-        let has_output = !(output.is_empty() && *is_flushed);
-        let outward = async {
-            if output.is_empty() {
-                writer.flush().await.map(|()| 0)
-            } else {
-                writer.write(output).await
-            }
-        };
-        input.reserve(16 << 10);
-        tokio::select! {
-            // After a pause of the caller, an answer that has come goes before its deadline.
-            biased;
-            written = outward, if has_output => {
-                let written = written.map_err(|error| error.to_string())?;
-                output.advance(written);
-                (*is_flushed, self.written_at) = (written == 0, now());
-                if !output.is_empty() {
-                    self.active_at = now();
-                }
-            }
-            read = reader.read_buf(input) => match read.map_err(|error| error.to_string())? {
-                0 => return Err("the broker has closed the connection".to_owned()),
-                _ => (self.active_at, self.is_pinged) = (now(), false),
-            },
-            () = sleep(wake.map_or(TIMEOUT, |wake| wake.since(now()))) => {
-                if late_at.is_some_and(|at| at <= now()) {
-                    return Err("no answer in time".to_owned());
-                }
-                if ping_at.is_some_and(|at| at <= now()) {
-                    if !self.awaits_answer() {
-                        self.active_at = now();
-                    }
-                    self.is_pinged = true;
-                    self.protocol.ping().map_err(|fault| fault.to_string())?;
-                }
-            }
-        }
-        Ok(())
-    }
 }

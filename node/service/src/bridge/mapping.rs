@@ -106,13 +106,28 @@ impl Mapping {
         })
     }
 
+    pub(super) fn selects(&self, topic: &str) -> bool {
+        self.filters.iter().any(|filter| matches(Prefixed::of(filter).filter, topic))
+    }
+
+    /// The local topic of one message for each filter.
+    pub(super) fn examples(&self) -> Vec<TopicName> {
+        let example = |filter: &String| {
+            let topic = Prefixed::of(filter).filter.replace('#', "+/+").replace('+', "any");
+            let (local, _) =
+                self.inward((Message { topic, ..<_>::default() }, QoS::AtLeastOnce)).ok()?;
+            Some(local.topic)
+        };
+        self.filters.iter().filter_map(example).collect()
+    }
+
     /// What a message from the other broker is published as, and its other properties.
     pub(super) fn inward(
         &self,
         (message, qos): (Message, QoS),
     ) -> Result<(Publication, OwnedPublishProperties), MappingError> {
         let Message { topic, payload, retain, expiry_secs, mut properties } = message;
-        if !self.filters.iter().any(|filter| matches(Prefixed::of(filter).filter, &topic)) {
+        if !self.selects(&topic) {
             return Err(MappingError::NoFilter);
         }
         let (remote, local) = match self.remap.iter().find(|it| matches(&it.filter, &topic)) {
