@@ -12,7 +12,7 @@ const SQL: &str = "SELECT payload.lat AS lat, payload.lon AS lon, payload.speed 
 fn select(criterion: &mut Criterion) {
     assert_eq!(PAYLOAD.len(), 256);
     let query = Query::compile(SQL, &Schemas::default()).expect("the statement is valid");
-    let input = Map::from([("payload".into(), PAYLOAD.into())]);
+    let input = Map::from_iter([("payload".into(), PAYLOAD.into())]);
     assert!(matches!(query.run(&input, 0), Ok(Some(rows)) if rows[0].len() == 3));
     criterion.bench_function("rule", |bench| bench.iter(|| query.run(black_box(&input), 0)));
     criterion.bench_function("serde_json", |bench| {

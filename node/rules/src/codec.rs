@@ -9,7 +9,7 @@ use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqA
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::Result;
-use crate::room::{MAP_BYTES, Room, VALUE_BYTES};
+use crate::room::{Room, VALUE_BYTES};
 use crate::value::{DEPTH_MAX, Map, Value};
 
 /// From this magnitude on, `serde_json` may have rounded an integer to a float.
@@ -220,17 +220,6 @@ impl<'b> Reader<'_, 'b> {
     fn take<E: de::Error>(&mut self, values: usize, bytes: usize) -> std::result::Result<(), E> {
         self.document.room.take(values, bytes).map_err(E::custom)
     }
-
-    fn insert<'de, A: MapAccess<'de>>(
-        &mut self,
-        (map, key): (&mut Map, Bytes),
-        fields: &mut A,
-    ) -> std::result::Result<(), A::Error> {
-        // The key and the value pay for their entry.
-        self.take(0, if map.is_empty() { MAP_BYTES } else { 0 })?;
-        map.insert(key, fields.next_value_seed(self.inner())?);
-        Ok(())
-    }
 }
 
 impl<'de> DeserializeSeed<'de> for Reader<'_, '_> {
@@ -336,11 +325,13 @@ impl<'de> Visitor<'de> for Reader<'_, '_> {
         mut self,
         mut fields: A,
     ) -> std::result::Result<Value, A::Error> {
-        let mut map = Map::new();
+        // Its keys and values pay for their entries.
+        self.take(0, VALUE_BYTES)?;
+        let mut entries = Vec::new();
         if let Some(wanted) = self.wanted {
             while let Some(key) = fields.next_key_seed(WantedKey(wanted))? {
                 match key {
-                    Some(key) => self.insert((&mut map, key), &mut fields)?,
+                    Some(key) => entries.push((key, fields.next_value_seed(self.inner())?)),
                     None => drop(fields.next_value::<IgnoredAny>()?),
                 }
             }
@@ -351,9 +342,11 @@ impl<'de> Visitor<'de> for Reader<'_, '_> {
                     return Err(de::Error::custom("a key is an array or a map"));
                 }
                 let key = if let Value::Str(text) = key { text } else { key.text() };
-                self.insert((&mut map, key), &mut fields)?;
+                entries.push((key, fields.next_value_seed(self.inner())?));
             }
         }
+        let mut map = Map::with_capacity(entries.len());
+        map.extend(entries);
         Ok(map.into())
     }
 }

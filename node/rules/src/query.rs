@@ -16,7 +16,7 @@ use crate::{Result, parse};
 pub(crate) const BRIDGES: &str = "$bridges/mqtt:";
 
 /// Most rows that `FOREACH` makes of one input.
-pub const ROWS_MAX: usize = 50_000;
+pub const ROWS_MAX: usize = 150_000;
 
 /// A statement, with its open windows if it has `GROUP BY`.
 #[derive(Debug)]
@@ -195,11 +195,11 @@ fn for_each<'a>(
     run: &mut Evaluation<'a>,
 ) -> Result<Vec<Map>> {
     let parsed = array.as_json();
-    let (mut rows, mut item) = (Vec::new(), Map::from([(each.item.clone(), Value::Undefined)]));
+    let (mut rows, mut item) = (Vec::new(), Map::new());
     run.partial = &each.partial;
     for element in parsed.as_ref().unwrap_or(array).array().unwrap_or_default().iter() {
         run.allow_for(element)?;
-        item.values_mut().for_each(|it| it.clone_from(element));
+        item.insert(each.item.clone(), element.clone());
         let (input, mut row) = (Over(&item, input, &[]), Map::new());
         if run.holds(each.condition.as_ref(), &input)? {
             let fields = if each.fields.is_empty() { &[Field::All][..] } else { &each.fields };

@@ -3,8 +3,8 @@
 use crate::Result;
 use crate::value::Value;
 
-/// Most values in one document.
-const VALUES_MAX: usize = 250_000;
+/// Most values in one document: more than a megabyte of JSON holds.
+const VALUES_MAX: usize = 550_000;
 
 /// Most bytes that one document holds in memory.
 const BYTES_MAX: usize = 64 << 20;
@@ -12,11 +12,11 @@ const BYTES_MAX: usize = 64 << 20;
 /// An element of an array whose capacity doubles, or the header of a text.
 pub(crate) const VALUE_BYTES: usize = 2 * size_of::<Value>();
 
-/// An entry of a B-tree whose nodes are half full.
+/// An entry of a map whose capacity doubles.
 pub(crate) const ENTRY_BYTES: usize = 2 * VALUE_BYTES;
 
-/// A map that is not empty has a whole node, with room for eleven entries.
-pub(crate) const MAP_BYTES: usize = 11 * VALUE_BYTES;
+/// A map that is not empty has room for four entries.
+pub(crate) const MAP_BYTES: usize = 4 * VALUE_BYTES;
 
 /// What is left of the limits.
 #[derive(Debug)]

@@ -143,7 +143,8 @@ impl Template {
             match part {
                 Part::Text(literal) => text.extend_from_slice(literal.as_bytes()),
                 Part::Field(path) => {
-                    let value = text_of(place, &path.get(row));
+                    let value = if path.0.is_empty() { with_encodings(row) } else { path.get(row) };
+                    let value = text_of(place, &value);
                     spend(&mut room, value.len())?;
                     text.extend_from_slice(&value);
                 }
@@ -151,6 +152,21 @@ impl Template {
         }
         Ok(text.into())
     }
+}
+
+/// The row with `NAME_encoding` beside each field that JSON has in base64.
+fn with_encodings(row: &Value) -> Value {
+    let Value::Map(fields) = row else { return row.clone() };
+    let mark = |(name, value): (&Bytes, &Value)| {
+        matches!(value, Value::Str(bytes) if str::from_utf8(bytes).is_err())
+            .then(|| (Bytes::from([name, &b"_encoding"[..]].concat()), "base64".into()))
+    };
+    let mut marked: crate::Map = fields.iter().filter_map(mark).collect();
+    if marked.is_empty() {
+        return row.clone();
+    }
+    marked.extend(fields.iter().map(|(name, value)| (name.clone(), value.clone())));
+    marked.into()
 }
 
 /// For each part, whether it begins within a string; `None` unless the parts form objects or arrays,

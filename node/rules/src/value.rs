@@ -1,6 +1,5 @@
 //! The values that rules compute with.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,8 +12,8 @@ pub const DEPTH_MAX: usize = 100;
 /// What a value costs beside its text, in the unit of [`Value::weigh`].
 const VALUE_BYTES: usize = 16;
 
-/// A map, ordered by key. A row is one too.
-pub type Map = BTreeMap<Bytes, Value>;
+/// A map, ordered by key. A row is one too. It is a sorted vector, so collect a large one: inserting moves entries.
+pub type Map = litemap::LiteMap<Bytes, Value>;
 
 /// A value. Cloning one is cheap.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -30,7 +30,7 @@ static QUERIES: LazyLock<[Query; DECODERS.len()]> = LazyLock::new(|| {
 /// Any payload gives an error, or a row that can be stored and read again.
 pub(super) fn run(input: &[u8]) {
     let Some((choice, payload)) = input.split_first() else { return };
-    let message = Map::from([("payload".into(), payload.into())]);
+    let message = Map::from_iter([("payload".into(), payload.into())]);
     let rows = QUERIES[usize::from(*choice) % DECODERS.len()].run(&message, 0);
     for row in rows.ok().flatten().into_iter().flatten().map(Value::from) {
         let stored = codec::from_msgpack(&codec::to_msgpack(&row));

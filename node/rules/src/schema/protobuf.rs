@@ -99,7 +99,7 @@ impl Decoder<'_> {
         let of = of.ok_or("the schema lacks the type of an Any")?;
         let mut map = match self.bytes(&of, bytes.as_bytes().map_or(&[][..], |it| it), depth + 1)? {
             Value::Map(map) if !has_own_form(&of) => Arc::unwrap_or_clone(map),
-            value => Map::from([("value".into(), value)]),
+            value => Map::from_iter([("value".into(), value)]),
         };
         map.insert("@type".into(), url.into());
         Ok(map.into())

@@ -226,7 +226,7 @@ fn avro_and_json_schemas_decode_encode_and_check() {
     let value = |expression: &str, payload: &[u8]| {
         let context = crate::Value::object([("topic", "t".into()), ("payload", payload.into())]);
         let sql = format!("SELECT {expression} AS v FROM 't'");
-        crate::query::try_out(&sql, &context, &schemas, 0).map(|rows| json!(rows[0][&b"v"[..]]))
+        crate::query::try_out(&sql, &context, &schemas, 0).map(|rows| json!(rows[0][&"v".into()]))
     };
     let car = br#"{"vin": "V1", "speed": 3.5}"#;
     assert_eq!(

@@ -152,7 +152,7 @@ fn a_window_keeps_no_payload_and_closes_at_its_lateness() {
          GROUP BY k, tumbling('10s') WITH (time = 5, lateness = '1s')",
     );
     let payload = bytes::Bytes::from("a,b".to_owned());
-    query.run(&crate::Map::from([("payload".into(), payload.clone().into())]), 5).unwrap();
+    query.run(&crate::Map::from_iter([("payload".into(), payload.clone().into())]), 5).unwrap();
     assert!(payload.is_unique());
     assert_eq!([10_999, 11_000].map(|now| query.next_closing(now)), [Some(11_000), Some(21_000)]);
 }
@@ -175,7 +175,7 @@ fn query(sql: &str) -> Query {
 }
 
 fn feed(query: &Query, payload: &serde_json::Value, now: u64) -> crate::Result<()> {
-    let input = crate::Map::from([("payload".into(), payload.to_string().into())]);
+    let input = crate::Map::from_iter([("payload".into(), payload.to_string().into())]);
     query.run(&input, now).map(drop)
 }
 
@@ -248,7 +248,7 @@ fn a_crash_at_any_point_loses_no_acknowledged_input_and_closes_no_window_twice()
     let sql = "SELECT count(*) AS n FROM 't' GROUP BY payload.k, sliding('2s', '1s')";
     // Large keys make the journal begin new epochs, and the pause lets it end.
     let input = |no: u64| {
-        crate::Map::from([
+        crate::Map::from_iter([
             ("qos".into(), 1_u64.into()),
             (
                 "payload".into(),
@@ -261,7 +261,7 @@ fn a_crash_at_any_point_loses_no_acknowledged_input_and_closes_no_window_twice()
         let (mut running, mut entries, mut total) = (query(sql), Vec::new(), 0);
         let mut count = |rows: Vec<crate::Result<crate::Map>>| {
             total +=
-                rows.into_iter().map(|row| row.unwrap()[&b"n"[..]].int().unwrap()).sum::<i128>()
+                rows.into_iter().map(|row| row.unwrap()[&"n".into()].int().unwrap()).sum::<i128>()
         };
         for (no, now) in times.iter().enumerate() {
             if no == crash {
@@ -286,7 +286,11 @@ fn an_input_that_is_not_stored_makes_its_window_incomplete_after_a_crash() {
     for (qos, is_stored) in [(0_u64, false), (1, true), (0, true), (0, false)] {
         let before = entries.len();
         first
-            .run_recording(&crate::Map::from([("qos".into(), qos.into())]), NOW + 1, &mut entries)
+            .run_recording(
+                &crate::Map::from_iter([("qos".into(), qos.into())]),
+                NOW + 1,
+                &mut entries,
+            )
             .unwrap();
         assert_eq!(entries.len() > before, is_stored);
     }
@@ -297,7 +301,7 @@ fn an_input_that_is_not_stored_makes_its_window_incomplete_after_a_crash() {
 #[test]
 fn values_of_different_types_have_no_order() {
     let passes = |speed: serde_json::Value, condition: &str| {
-        let input = crate::Map::from([(
+        let input = crate::Map::from_iter([(
             "payload".into(),
             Value::from(json!({"speed": speed}).to_string()),
         )]);
@@ -339,10 +343,18 @@ fn constants_that_cannot_work_are_named() {
 fn a_batch_as_large_as_a_packet_gives_all_its_rows() {
     let report = |no: u64| json!({"at": 1_700_000_000 + no, "lat": 48.1, "lon": 11.5, "speed": 13});
     let payload = json!({"reports": Vec::from_iter((0..20_000).map(report))}).to_string();
-    let input = crate::Map::from([
+    let input = crate::Map::from_iter([
         ("payload".into(), Value::from(payload)),
         ("username".into(), "car".into()),
     ]);
     let sql = "FOREACH payload.reports DO username, item.at AS at, item.lat AS lat, item.lon AS lon, item.speed * 3.6 AS kmh FROM 't'";
     assert_eq!(query(sql).run(&input, NOW).unwrap().unwrap().len(), 20_000);
+}
+
+#[test]
+fn a_megabyte_of_the_smallest_reports_gives_all_its_rows() {
+    let payload = format!("[{}]", vec![r#"{"n":1}"#; 131_000].join(","));
+    let input = crate::Map::from_iter([("payload".into(), Value::from(payload))]);
+    let rows = query("FOREACH payload DO item.n AS n FROM 't'").run(&input, NOW);
+    assert_eq!(rows.unwrap().unwrap().len(), 131_000);
 }

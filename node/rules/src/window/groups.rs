@@ -51,7 +51,9 @@ impl Groups {
             return Err("time: it is ahead of the node's clock".to_owned());
         }
         // A string can be a slice of its payload, and would keep all of that in memory.
-        for value in summaries.iter_mut().map(|it| &mut it.1).chain(row.values_mut()) {
+        for value in
+            summaries.iter_mut().map(|it| &mut it.1).chain(row.iter_mut().map(|(_, value)| value))
+        {
             *value = Exact::of(value).into();
         }
         Ok((key, Pane { end, at, summaries, row }))
