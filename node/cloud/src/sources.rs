@@ -7,6 +7,7 @@
 mod assignment;
 mod consumer;
 mod offsets;
+mod saved_offsets;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,7 +38,8 @@ use verge_service::bridge::{Bridge, Exchange, Report};
 
 use self::assignment::Assignment;
 use self::consumer::{Consumer, commit_start, seek, seek_assigned, store};
-use self::offsets::{Offsets, Taken};
+use self::offsets::{Offsets, Positions, Taken};
+use self::saved_offsets::SavedOffsets;
 use crate::admin::SourceViews;
 use crate::dead_letters::{self, Letter};
 use crate::replay::{REPLAY_TIME, Replayers, Request};
@@ -86,6 +88,8 @@ struct Source {
     counts: [AtomicU64; RESULTS.len()],
     /// Whether the last attempt has failed at the node or the lake, and at Kafka.
     is_failing: [AtomicBool; 2],
+    /// The offsets that the copy in the lake lacks.
+    unsaved: parking_lot::Mutex<Positions>,
     stall: Stall,
 }
 
@@ -106,8 +110,10 @@ impl Sources {
         for (index, section) in config.config.sources.iter().enumerate() {
             let source = Arc::new(Source::new(&format!("sources[{index}]"), section, config)?);
             let (running, failing, lake) = (Arc::clone(&source), Arc::clone(&source), lake.clone());
-            let stop = stop.clone();
-            let start = move || Arc::clone(&running).run(lake.clone(), stop.clone());
+            let saved = SavedOffsets::new(lake.tables().lake(), &source.client);
+            let (saved, stop) = (saved.map_err(|error| error.to_string())?, stop.clone());
+            tasks.spawn(Arc::clone(&source).keep_saving(saved.clone()));
+            let start = move || Arc::clone(&running).run(lake.clone(), saved.clone(), stop.clone());
             consumers
                 .spawn(supervise(start, move |cause| failing.note_failure(Side::Kafka, &cause)));
             tasks.spawn(Arc::clone(&source).watch_topics());
@@ -210,6 +216,7 @@ impl Source {
             is_retained: bridge.retain == "true",
             counts: <_>::default(),
             is_failing: <_>::default(),
+            unsaved: <_>::default(),
             stall: Stall::default(),
         })
     }
@@ -236,12 +243,35 @@ impl Source {
         }
     }
 
+    async fn keep_saving(self: Arc<Self>, saved: SavedOffsets) {
+        loop {
+            sleep(WATCH_EVERY).await;
+            self.save(&saved).await;
+        }
+    }
+
+    async fn save(&self, saved: &SavedOffsets) {
+        let settled = std::mem::take(&mut *self.unsaved.lock());
+        if !settled.is_empty()
+            && let Err(error) = saved.save(settled.clone()).await
+        {
+            tracing::warn!(source = self.section.name, %error, "offsets were not copied to the lake");
+            let mut unsaved = self.unsaved.lock();
+            *unsaved = settled.into_iter().chain(std::mem::take(&mut *unsaved)).collect();
+        }
+    }
+
     /// Ends at `stop`, and leaves its group, or with an error that the consumer does not recover from.
     async fn run(
         self: Arc<Self>,
         lake: DeltaSink,
+        saved: SavedOffsets,
         mut stop: watch::Receiver<bool>,
     ) -> Result<(), String> {
+        tokio::select! {
+            restored = saved.restore() => restored.map_err(|error| error.to_string())?,
+            _ = stop.wait_for(|stop| *stop) => {}
+        }
         let (source, failed) = (&self.section.name, |error: KafkaError| error.to_string());
         while !*stop.borrow() {
             let consumer = consumer::create(&self.client).map_err(failed)?;
@@ -261,6 +291,7 @@ impl Source {
                 move || ended.and_then(|remade| commit_start(&consumer, &remade).map_err(failed));
             blocking(close).await?;
         }
+        self.save(&saved).await;
         Ok(())
     }
 
@@ -354,7 +385,9 @@ impl Source {
             let open =
                 letters.iter().map(|it| it.seq).chain(unstored).chain(exchange.first()).min();
             self.stall.note(open, instant());
-            store(consumer, taken.settle(open)).map_err(failed)?;
+            let settled = taken.settle(open);
+            self.unsaved.lock().extend(settled.clone());
+            store(consumer, settled).map_err(failed)?;
         }
     }
 

@@ -94,6 +94,36 @@ fn a_source_follows_added_partitions_a_topic_made_again_and_a_node_that_is_gone(
 }
 
 #[test]
+fn a_source_whose_offsets_are_gone_publishes_no_old_command() {
+    let (site, server) = (Site::new(), &with_topic());
+    let produce = |value: &str| {
+        python(
+            server,
+            &format!(
+                "p = k.Producer(server)\np.produce('t', '{value}', 'car')\nassert p.flush(20) == 0"
+            ),
+        );
+    };
+    let node = site.mesh_node("region", "regional", &[]).started();
+    let mut car = subscriber(&node, "car", "cmd/car");
+    let toml = format!(
+        "[[bridges]]\nname = 'mesh'\nurl = 'tcp://{}'\ntopic = 'cmd/${{key}}'\n\
+         [[sources]]\nname = 'commands'\nbrokers = ['{}']\ntopics = ['t']\nbridge = 'mesh'\n",
+        node.mqtt, server.addr
+    );
+    let mut cloud = configured(&site, site.cloud("cloud", &[&node]), &toml).started();
+    produce("old");
+    assert_eq!(car.next().text(), "old");
+    until("it is settled", || cloud.metric("verge_source_results_total", "published") == 1);
+    assert!(cloud.terminate().success());
+    let forget = "admin = k.admin.AdminClient(server)\nadmin.delete_consumer_groups(['verge-commands'])['verge-commands'].result()";
+    python(server, forget);
+    produce("new");
+    cloud.start();
+    assert_eq!(car.next().text(), "new");
+}
+
+#[test]
 fn a_failed_node_of_a_source_delivers_no_command_after_a_newer_one_and_none_is_lost() {
     let (site, server) = (Site::new(), &with_topic());
     let produce = |values: &str| {
