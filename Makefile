@@ -276,9 +276,15 @@ bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the 
 	VERGE_ABUSE_ELSEWHERE=1 $(TEST) --test processes abuse::security_thousands -- --include-ignored --nocapture
 	VERGE_ABUSE_APART=1 $(TEST) --test processes abuse:: -- --include-ignored --nocapture --test-threads 1
 
-.PHONY: bench-backlog bench-files bench-shadows
+.PHONY: bench-absent bench-windows bench-backlog bench-files bench-shadows
 bench-backlog: build ## A million messages for a slow subscriber: resident memory, beside one that keeps up.
 	tests/interop/backlog_bench.py $(BIN)/verge
+
+bench-absent: build ## 2,000 absent sessions with 100,000 messages each: a unit's resident memory. It takes 10 GB of disk.
+	tests/interop/absent_bench.py $(BIN)/verge
+
+bench-windows: build ## CPU time for a message in a window, beside the verge in VERGE_BASELINE_DIR.
+	tests/interop/windows_bench.py $(BIN)/verge $(VERGE_BASELINE_DIR)/verge
 
 bench-shadows: build ## A million shadows: resident memory, and the rates of writing and reading them.
 	tests/interop/shadows_bench.py $(BIN)/verge

@@ -22,10 +22,10 @@ PUBLISH_BYTES = len(PUBLISH_HEADER) + 2 + PAYLOAD_BYTES
 
 
 class Node:
-    def __init__(self, verge, work, name, role, join=None):
+    def __init__(self, verge, work, name, role, join=None, more=()):
         own = ["--node-id", name, "--data-dir", f"{work}/{name}", "--admin", "127.0.0.1:0"]
         own += ["--listen", "tcp://127.0.0.1:0", "--mesh-listen", "127.0.0.1:0", *(["--join", join] if join else [])]
-        settings = (f"node.role={role}", "mesh.dev=true", "log.level=error")
+        settings = (f"node.role={role}", "mesh.dev=true", "log.level=error", *more)
         command = [verge, "run", *own, *(word for it in settings for word in ("--set", it))]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
         self.ready = dict(it.split("=") for it in self.process.stdout.readline().split()[1:])
@@ -49,7 +49,7 @@ class Node:
         """A persistent session of MQTT 3.1.1, and the stream of what it receives."""
         client = socket.create_connection(("127.0.0.1", self.ready["listeners"].rsplit(":")[-1]), timeout=120)
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        client.sendall(b"\x10\x0d\0\x04MQTT\x04\0\0\0\0\x01" + name)
+        client.sendall(bytes([0x10, 12 + len(name)]) + b"\0\x04MQTT\x04\0\0\0\0" + bytes([len(name)]) + name)
         reader = client.makefile("rb")
         reader.read(4)
         return client, reader
