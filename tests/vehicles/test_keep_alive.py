@@ -62,10 +62,7 @@ class KeepAlive(Road):
         self.assertEqual(self.until("the last has come", watcher.texts), ["last"])
         self.assertEqual(node.api("retained")["total"], 0)
 
-        ordinary = Car(self, off.port)
-        ordinary.subscribe("$SETOPTS/#")
-        ordinary.publish(OWN, "5")
-        self.assertEqual(self.until("it is a message", ordinary.texts), ["5"])
+        self.assertEqual(Car(self, off.port).publish(OWN, "5"), 0x83)
         self.assertEqual(self.log("off").count("session.keep_alive_set_max"), 1)
         for at, status in ((off, 409), (node, 404)):
             with self.assertRaises(urllib.error.HTTPError) as refused:

@@ -35,7 +35,7 @@ fn encode(now: Now, skips: &ClockSkips) -> Bytes {
 pub(crate) struct WallClocks {
     /// This node's, as peers were last told.
     told: i64,
-    pub(crate) skips: ClockSkips,
+    skips: ClockSkips,
     peers: BTreeMap<NodeKey, Peer>,
     changed: BTreeSet<NodeKey>,
 }
@@ -59,6 +59,11 @@ impl WallClocks {
     pub(crate) fn reading(&mut self, now: Now) -> Bytes {
         self.skips.observe(now);
         encode(now, &self.skips)
+    }
+
+    /// Peers are told as of a step.
+    pub(crate) fn set_skips(&mut self, skips: ClockSkips) {
+        (self.skips, self.told) = (skips, 0);
     }
 
     /// What a peer's wall clock has skipped.

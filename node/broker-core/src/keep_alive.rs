@@ -140,24 +140,18 @@ impl KeepAlives {
         self.secs_max.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether a topic is an option, and so never that of a message.
-    #[inline]
-    pub(crate) fn reserves(&self, topic: &str) -> bool {
-        topic.starts_with(OPTIONS_PREFIX) && self.is_on()
-    }
-
     /// What a client gets that asks for so many seconds. 0 would end the check, so it gets the most.
     pub(crate) fn granted(&self, secs: u16) -> u16 {
         let secs_max = self.secs_max.load(Ordering::Relaxed);
         if secs == 0 { secs_max } else { secs.min(secs_max) }
     }
 
-    /// A client has published to an option's topic while those are ordinary ones.
+    /// A client has published to an option's topic while they are off.
     #[cold]
     pub(crate) fn note_ignored(&self) {
         if !self.has_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
-                "a client has published to $SETOPTS/, which is an ordinary topic until session.keep_alive_set_max is set"
+                "a client has published to $SETOPTS/, which is refused until session.keep_alive_set_max is set"
             );
         }
     }

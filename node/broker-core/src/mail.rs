@@ -37,6 +37,8 @@ pub enum ToShard {
     FencePassed(u64),
     /// A server's word on this leaf's lease for a client.
     Lease(Box<verge_model::ClientKey>, LeaseMail),
+    /// The answer to [`ToHub::Exclusive`].
+    Exclusive(Box<crate::leases::frame::Answer>),
     /// A work queue's message for a worker.
     Offer(Box<verge_queues::Offer>),
     /// A step of shadows and jobs, for the first shard.
@@ -75,6 +77,7 @@ impl ToShard {
             | Self::ContactDropped(_)
             | Self::FencePassed(_)
             | Self::Lease(..)
+            | Self::Exclusive(_)
             | Self::Offer(_)
             | Self::Things(_)
             | Self::Answer(..)
@@ -160,6 +163,10 @@ pub enum ToHub {
     Policy,
     /// A client of this leaf waits for a server's answer.
     Question(NodeKey, Box<crate::leases::frame::Question>),
+    /// A client waits to hear whether it may have exclusive filters.
+    Exclusive(Box<crate::hub::exclusive::Request>),
+    /// A claim on an exclusive filter has begun or ended.
+    Claim(crate::extension::exclusive::Claim),
     /// `mesh.topology` has been reloaded.
     Topology(verge_mesh_proto::internal::Stance),
     /// This node's listeners have changed.

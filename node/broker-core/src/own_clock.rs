@@ -22,6 +22,12 @@ use crate::extension::queue::QueueSettings;
 /// How long a node that hears no peer doubts its clock.
 const DOUBT_MAX: Duration = Duration::from_mins(5);
 
+/// How long a client or worker waits for that, before this clock decides what is too old to send.
+const HOLD_MAX: Duration = Duration::from_secs(15);
+
+/// How often it is looked whether the wait is over.
+pub(crate) const HOLD_STEP: Duration = Duration::from_millis(200);
+
 /// A smaller lead may be the delay of a path.
 pub(crate) const LEAD_MIN: Duration = Duration::from_secs(30);
 
@@ -42,6 +48,22 @@ impl crate::shared::NodeShared {
     /// Lets nothing that is stored expire until a peer has told its time.
     pub fn doubt_clock(&self, now: Now) {
         self.own_clock.doubted_since.get_or_init(|| now);
+    }
+
+    /// Whether that is still so.
+    #[must_use]
+    pub fn doubts_clock(&self, now: Now) -> bool {
+        self.own_clock.is_doubted(now)
+    }
+}
+
+impl verge_queues::StoredTimes for OwnClock {
+    fn correct(&self, time: UnixMillis) -> UnixMillis {
+        self.steps.read().correct(time)
+    }
+
+    fn must_wait(&self, looks_overdue: bool, now: Now) -> bool {
+        if looks_overdue { self.is_doubted(now) } else { self.awaits_peers(now) }
     }
 }
 
@@ -64,6 +86,17 @@ impl OwnClock {
     pub(crate) fn is_doubted(&self, now: Now) -> bool {
         self.lead.get().is_none()
             && self.doubted_since.get().is_some_and(|since| now.mono < since.mono + DOUBT_MAX)
+    }
+
+    /// Whether a message from before the start, which this clock takes for too old, is to wait.
+    pub(crate) fn holds(&self, message: &Message, now: Now) -> bool {
+        self.awaits_peers(now)
+            && self.doubted_since.get().is_some_and(|since| message.stamp.wall() < since.wall)
+    }
+
+    fn awaits_peers(&self, now: Now) -> bool {
+        self.lead.get().is_none()
+            && self.doubted_since.get().is_some_and(|since| now.mono < since.mono + HOLD_MAX)
     }
 
     /// Ends the doubt. The clock is ahead of its peers' by `lead`.

@@ -44,7 +44,7 @@ pub use self::declared::{Collected, Declared};
 pub use self::dispatcher::{Lease, Offer, WorkerId};
 pub use self::frame::{Failure, Outcome};
 pub use self::node::{Queues, Received};
-pub use self::output::{Entry, Io, Output};
+pub use self::output::{Entry, Io, Output, StoredTimes};
 pub use self::spec::{
     GROUP_PREFIX, Overflow, QUEUES_MAX, RETENTION_MS_MAX, SETTING_PREFIX, Spec, SpecError,
     check_name,

@@ -1,6 +1,6 @@
 //! What the driver lends the queues for a call, and what it does for them afterwards.
 
-use verge_model::{Class, NodeKey, Now};
+use verge_model::{Class, NodeKey, Now, UnixMillis};
 use verge_storage::{Batch, Store};
 
 use crate::dispatcher::Offer;
@@ -14,7 +14,17 @@ pub struct Io<'a> {
     pub(crate) batch: &'a mut Batch,
     pub(crate) next_seq: &'a dyn Fn() -> u64,
     pub(crate) now: Now,
+    pub(crate) times: &'a dyn StoredTimes,
     pub(crate) outputs: Vec<Output>,
+}
+
+/// What the node knows of its clock when it reads the times that it has stored.
+pub trait StoredTimes {
+    /// A stored time by the clock as it is now.
+    fn correct(&self, time: UnixMillis) -> UnixMillis;
+
+    /// Whether a message that can expire stays unread until peers have confirmed the clock.
+    fn must_wait(&self, looks_overdue: bool, now: Now) -> bool;
 }
 
 /// What the driver does, in order.
@@ -64,11 +74,13 @@ pub enum Entry {
 impl<'a> Io<'a> {
     /// `next_seq` gives numbers that are unique at the node and rise, also across restarts.
     pub fn new(
-        (store, batch): (&'a dyn Store, &'a mut Batch),
+        store: &'a dyn Store,
+        batch: &'a mut Batch,
         next_seq: &'a dyn Fn() -> u64,
+        times: &'a dyn StoredTimes,
         now: Now,
     ) -> Self {
-        Self { store, batch, next_seq, now, outputs: Vec::new() }
+        Self { store, batch, next_seq, times, now, outputs: Vec::new() }
     }
 
     /// What the calls have caused.

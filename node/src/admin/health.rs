@@ -58,6 +58,9 @@ impl Admin {
             .chain(full)
             .chain(super::shortage::warnings(self))
             .chain(self.offline.warnings())
+            .chain(self.shared.retained.is_nearly_full().then(|| {
+                "retained: retained.messages_max or retained.bytes_max is nearly reached: new topics will not be retained".to_owned()
+            }))
             .chain(self.shared.extensions.v2x.warnings.is_full().then(|| {
                 "v2x: warnings.stored_max is reached: new warnings are refused beyond a share for each realm".to_owned()
             }))

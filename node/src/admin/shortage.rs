@@ -185,10 +185,14 @@ async fn session_backlogs(admin: &Admin) -> Result<BacklogView, ApiError> {
     Ok(all)
 }
 
-/// The logs of each node that is down.
+/// The logs of each node that is down, and of each region to which no way leads. A leaf has one for its own.
 async fn node_backlogs(admin: &Arc<Admin>) -> Result<Vec<Vec<SizedLog>>, ApiError> {
-    let mut logs =
-        answer_of(admin.mailboxes.hub.inspect(|hub| hub.core().held_for_peers())).await?;
+    let mut logs = answer_of(admin.mailboxes.hub.inspect(|hub| {
+        let regions = hub.core().region_logs().into_iter();
+        let cut_off = regions.filter_map(|(log, via)| via.is_none().then_some(log));
+        Vec::from_iter(cut_off.chain(hub.core().held_for_peers()))
+    }))
+    .await?;
     let (mesh, store) = (admin.mesh.load_full(), Arc::clone(&admin.store));
     blocking(move || {
         let alive = mesh.members.iter().filter(|member| member.is_alive() || member.linked);

@@ -50,7 +50,7 @@ impl DeadLetters {
     }
 
     /// Adds a letter to `batch`.
-    pub(super) fn add(&self, (to, seq): (&Destination, u64), letter: &Letter, batch: &mut Batch) {
+    pub(super) fn add(&self, to: &Destination, seq: u64, letter: &Letter, batch: &mut Batch) {
         let reason: String = letter.reason.chars().take(REASON_CHARS_MAX).collect();
         let value = [&(reason.len() as u16).to_be_bytes(), reason.as_bytes(), &letter.row].concat();
         self.0.lock().entry(to.clone()).or_default().insert(seq, value.len());
@@ -80,7 +80,7 @@ impl DeadLetters {
         // Another shard must not take the same number.
         sizes.insert(seq, 0);
         drop(all);
-        self.add((to, seq), &letter, batch);
+        self.add(to, seq, &letter, batch);
     }
 
     /// The rules that have letters, and how many.
@@ -183,7 +183,7 @@ mod tests {
         let (store, letters) = (MemoryStore::new(&"n".parse().unwrap(), 1), DeadLetters::default());
         let (to, mut batch) = (Destination::parse("webhook:w").unwrap(), Batch::new());
         let letter = Letter { reason: "ä".repeat(999), row: vec![7; 9].into() };
-        (2..=3).for_each(|seq| letters.add((&to, seq), &letter, &mut batch));
+        (2..=3).for_each(|seq| letters.add(&to, seq, &letter, &mut batch));
         store.commit(&[std::mem::take(&mut batch)], false).unwrap();
 
         let letters = DeadLetters::default();

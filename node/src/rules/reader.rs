@@ -149,7 +149,7 @@ impl Reader {
         }
         let (mut batch, to) = (Batch::new(), &self.destination);
         for (seq, letter) in &self.letters {
-            self.backlogs.dead_letters.add((to, *seq), letter, &mut batch);
+            self.backlogs.dead_letters.add(to, *seq, letter, &mut batch);
         }
         batch.trim(self.log(), upto);
         self.outbox.commit(batch).await?;

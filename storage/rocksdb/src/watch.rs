@@ -7,8 +7,9 @@ use std::thread;
 use rocksdb::DB;
 use rocksdb::properties::{ESTIMATE_NUM_KEYS, NUM_RUNNING_COMPACTIONS, TOTAL_SST_FILES_SIZE};
 use rocksdb::statistics::Ticker;
+use verge_storage::internal::meta;
 use verge_storage::space::Measure;
-use verge_storage::{Family, Health, StoreError, Trouble};
+use verge_storage::{Family, Health, KeyRange, StoreError, Trouble};
 
 use crate::open::family;
 use crate::standstill::COMMIT_LONG;
@@ -173,6 +174,8 @@ impl RocksStore {
                 for of in short_lived() {
                     db.compact_range_cf::<&[u8], &[u8]>(family(db, of), None, None);
                 }
+                let KeyRange { start, end } = KeyRange::prefix(meta::BACKFILL.prefix);
+                db.compact_range_cf(family(db, Family::Meta), Some(start), end);
             });
             // It begins by writing memtables out, for which it waits behind a write that waits.
             while !compacting.is_finished() {

@@ -184,3 +184,35 @@ fn a_unit_that_boots_with_its_clock_ahead_expires_nothing_by_it() {
     assert!(car.connect(rsu.mqtt));
     assert_eq!(car.next().text(), "update");
 }
+
+#[test]
+fn a_unit_that_boots_a_year_ahead_expires_nothing_of_any_kind() {
+    let site = Site::new();
+    let (mut region, mut rsu, faults) = pair(&site);
+    let (mut office, mut car) = (client("office", &region), client("car", &rsu));
+    office.subscribe("report", QoS::AtLeastOnce);
+    car.subscribe("command", QoS::AtLeastOnce);
+    car.disconnect();
+    region.post("/api/v1/queues", &serde_json::json!({"name": "work", "topic_filter": "job"}));
+    until("the unit has the queue", || rsu.list("queues").len() == 1);
+    routed(&rsu, "report", &region);
+    region.kill();
+    for (topic, retain) in [("report", false), ("command", false), ("job", false), ("sign", true)] {
+        let message = serde_json::json!({
+            "topic": topic, "payload": topic, "qos": 1, "retain": retain,
+            "properties": {"message_expiry_interval": 3_600},
+        });
+        rsu.post("/api/v1/publish", &message);
+    }
+    rsu.kill();
+    faults.clock(YEAR);
+    rsu.start();
+    car.connect(rsu.mqtt);
+    car.work(millis(1_500));
+    region.start();
+    office.connect(region.mqtt);
+    assert_eq!([car.next().text(), office.next().text()], ["command", "report"]);
+    car.subscribe("sign", QoS::AtLeastOnce);
+    office.subscribe("$queue/work", QoS::AtLeastOnce);
+    assert_eq!([car.next().text(), office.next().text()], ["sign", "job"]);
+}

@@ -80,28 +80,49 @@ fn one_dead_subscriber_stops_no_node_and_is_told_what_it_has_lost() {
     node.balances();
 }
 
+/// It publishes one message.
+fn notices_death(node: &Node) {
+    // A link is soon seen dead only by data that is sent well after its last answer.
+    pause(millis(2_500));
+    Publisher::new(node, AtLeastOnce, 1).publish_all(node, 1);
+    until("the link is down", || {
+        node.list("members").iter().all(|member| {
+            member["is_self"] == true || member["state"] == "down" && member["linked"] == false
+        })
+    });
+}
+
+#[test]
+fn a_dead_regional_node_stops_no_unit() {
+    let site = Site::new();
+    let Some(_mount) = Mount::tmpfs(&site, "unit", DISK_MEGABYTES) else { return };
+    let mut region = site.default_mesh_node("region", "regional", &[]).with([SMALL[2]]).started();
+    let unit = site.default_mesh_node("unit", "rsu", &[&region]).with(SMALL).started();
+    linked(&[&region, &unit]);
+    let mut office = away(&region, AtLeastOnce);
+    region.kill();
+    notices_death(&unit);
+    let publisher = flood(&unit);
+    region.start();
+    linked(&[&region, &unit]);
+    office.connect(region.mqtt);
+    let numbers = received(&mut office, &unit);
+    let dropped = displaced(&unit);
+    assert!(numbers.contains(&99_999_999) && numbers.len() > 500, "{}", numbers.len());
+    assert_eq!(numbers.len() + dropped as usize, publisher.taken.len() + 2);
+}
+
 #[test]
 fn one_dead_unit_stops_no_regional_node() {
     let site = Site::new();
     let Some(_mount) = Mount::tmpfs(&site, "region", DISK_MEGABYTES) else { return };
     let region = site.default_mesh_node("region", "regional", &[]).with(SMALL).started();
     let mut unit = site.default_mesh_node("unit", "rsu", &[&region]).with([SMALL[2]]).started();
-    // Without it the regional node would be cut off, and store each message for backfill too.
-    let living = site.default_mesh_node("living", "rsu", &[&region]).started();
-    linked(&[&region, &living]);
     linked(&[&region, &unit]);
     let mut car = away(&unit, AtLeastOnce);
     routed(&region, "faults/+", &unit);
     unit.kill();
-    // A link is soon seen dead only by data that is sent well after its last answer.
-    pause(millis(2_500));
-    Publisher::new(&region, AtLeastOnce, 1).publish_all(&region, 1);
-    until("the unit is down", || {
-        region
-            .list("members")
-            .iter()
-            .any(|member| member["state"] == "down" && member["linked"] == false)
-    });
+    notices_death(&region);
     let publisher = flood(&region);
     unit.start();
     linked(&[&region, &unit]);

@@ -1,6 +1,7 @@
 //! Units as leaves of a regional node.
 
 use verge_mqtt_proto::QoS::{AtLeastOnce, AtMostOnce};
+use verge_mqtt_proto::ReasonCode::{GrantedQos1, QuotaExceeded};
 
 use super::custody::{publish, receive, subscriber};
 use crate::client::Client;
@@ -47,6 +48,46 @@ fn a_handover_ends_while_a_unit_is_off_and_its_backlog_finds_the_session_later()
     c.start();
     receive(&mut vehicle, 0..5);
     assert!(c.list("routes").is_empty());
+}
+
+#[test]
+fn an_exclusive_filter_has_one_subscriber_in_the_region() {
+    let site = Site::new();
+    let [mut r, a, b, c] = region(&site, []);
+    let take = |client: &mut Client, filter: &str| {
+        client.subscribe(&format!("$exclusive/{filter}"), AtLeastOnce)
+    };
+    let mut clients = [("r", &r), ("a", &a), ("b", &b), ("c", &c)].map(|(id, at)| client(id, at));
+    for round in 0..20 {
+        let codes = std::thread::scope(|scope| {
+            let racing = clients
+                .each_mut()
+                .map(|one| scope.spawn(move || take(one, &format!("race/{round}"))));
+            racing.map(|thread| thread.join().unwrap())
+        });
+        assert_eq!(codes.iter().filter(|code| **code == GrantedQos1).count(), 1, "{codes:?}");
+    }
+
+    let [_, _, standby, active] = &mut clients;
+    assert_eq!([take(active, "orders"), take(standby, "orders")], [GrantedQos1, QuotaExceeded]);
+    assert_eq!([take(active, "$local/x"), take(standby, "$local/x")], [GrantedQos1; 2]);
+    active.disconnect();
+    assert!(active.connect(a.mqtt));
+    assert_eq!([take(active, "orders"), take(standby, "orders")], [GrantedQos1, QuotaExceeded]);
+    // With a clean start it subscribes anew, while its old node may still have the claim.
+    let mut active = Client::v5("c").with_clean_start();
+    active.connect(c.mqtt);
+    assert_eq!(
+        [take(&mut active, "orders"), take(standby, "orders")],
+        [GrantedQos1, QuotaExceeded]
+    );
+
+    r.kill();
+    r.start();
+    [&a, &b, &c].into_iter().for_each(|unit| linked(&[&r, unit]));
+    assert_eq!(take(standby, "orders"), QuotaExceeded);
+    active.unsubscribe(&["$exclusive/orders"]);
+    until("the standby takes over", || take(standby, "orders") == GrantedQos1);
 }
 
 #[test]

@@ -23,6 +23,8 @@ pub enum Channel {
     Directory = 4,
     /// Changes of the Keep Alive. They take the fast link.
     KeepAlive = 5,
+    /// Who may have an exclusive subscription. It takes the fast link.
+    Exclusive = 6,
 }
 
 /// What happens on channels. Between `Up` and `Down`, each channel's frames arrive in order.
@@ -38,14 +40,21 @@ pub enum ChannelEvent {
 }
 
 impl Channel {
-    const ALL: [Self; 6] =
-        [Self::Queues, Self::Files, Self::Things, Self::Custody, Self::Directory, Self::KeepAlive];
+    const ALL: [Self; 7] = [
+        Self::Queues,
+        Self::Files,
+        Self::Things,
+        Self::Custody,
+        Self::Directory,
+        Self::KeepAlive,
+        Self::Exclusive,
+    ];
 
     fn lane(self) -> Lane {
         match self {
             Self::Queues | Self::Things | Self::Custody => Lane::Telemetry,
             Self::Files => Lane::Bulk,
-            Self::Directory | Self::KeepAlive => Lane::Control,
+            Self::Directory | Self::KeepAlive | Self::Exclusive => Lane::Control,
         }
     }
 }
@@ -79,7 +88,7 @@ impl MeshCore {
 
     pub(super) fn take_on_channel(&mut self, peer: NodeKey, number: u8, body: Bytes) {
         match Channel::ALL.get(usize::from(number)) {
-            Some(Channel::Queues | Channel::Things | Channel::KeepAlive)
+            Some(Channel::Queues | Channel::Things | Channel::KeepAlive | Channel::Exclusive)
                 if self.is_stranger(peer) =>
             {
                 self.counters.frames_stray += 1;

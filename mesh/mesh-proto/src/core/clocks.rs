@@ -12,7 +12,7 @@ impl MeshCore {
     /// What the clock skipped in earlier incarnations, whose deadlines the forward logs may have.
     #[doc(hidden)]
     pub fn restore_clock_skips(&mut self, skips: ClockSkips) {
-        self.wall_clocks.skips = skips;
+        self.wall_clocks.set_skips(skips);
     }
 
     /// Tells all peers if the wall clock has stepped. Call it before sending anything that carries a time.

@@ -25,9 +25,10 @@ impl MeshCore {
         true
     }
 
-    /// Drops these oldest messages of a log, unless its node is linked. Returns how many.
+    /// Drops these oldest messages of a log, unless its node is linked. It may be a region's. Returns how many.
     pub fn drop_oldest(&mut self, log: crate::CustodySnapshot) -> u64 {
-        let count = self.senders.drop_oldest(log, &mut self.fx);
+        let count = self.senders.drop_oldest(log, &mut self.fx)
+            + self.carries.drop_oldest(log, &mut self.fx);
         self.settle();
         count
     }

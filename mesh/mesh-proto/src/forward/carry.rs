@@ -14,9 +14,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use verge_model::{Class, NodeKey};
-use verge_storage::LogBounds;
+use verge_storage::{LogBounds, LogKey};
 
 use super::ForwardBounds;
+use crate::CustodySnapshot;
 use crate::effects::Effects;
 use crate::limits::{CARRIED_MAX, FORWARD_BACKLOG_BYTES, FORWARD_PAGE_BYTES};
 use crate::output::Output;
@@ -99,6 +100,18 @@ impl Carries {
         log.cursor = log.moved + 1;
         // The next attempt is for whoever looks after time.
         self.waiting.remove(&(region, class));
+    }
+
+    /// Drops these oldest rows, unless some are being moved. Returns how many.
+    pub(crate) fn drop_oldest(&mut self, oldest: CustodySnapshot, fx: &mut Effects) -> u64 {
+        let CustodySnapshot { peer, class, acked, messages } = oldest;
+        let log = self.logs.get_mut(&(peer, class)).filter(|log| log.under_way.is_none());
+        let Some(log) = log.filter(|log| log.moved == acked) else { return 0 };
+        log.moved = log.last.min(acked + messages);
+        (log.backlog, log.backlog_bytes, log.reading) = (VecDeque::new(), 0, None);
+        log.cursor = log.moved + 1;
+        fx.batch.trim(LogKey::Forward { peer, class }, log.moved);
+        log.moved - acked
     }
 
     /// What could not be moved is tried again.

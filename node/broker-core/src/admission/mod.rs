@@ -204,7 +204,7 @@ fn check(
             if named.starts_with('$')
                 && (is_reserved(named)
                     || extensions.v2x.reserves(named)
-                    || applicant.shared().keep_alives.reserves(named))
+                    || named.starts_with(crate::keep_alive::OPTIONS_PREFIX))
             {
                 extensions.counts.add(Counted::SysRefused);
                 return Err(Refusal::Reserved);
@@ -223,7 +223,8 @@ fn check(
         Policy::Permission => applicant.permission(publication)?,
         Policy::Mountpoint => {
             // A Will on a reserved topic stays there, and is refused when it is due.
-            let is_own = || is_reserved(named) || applicant.shared().keep_alives.reserves(named);
+            let is_own =
+                || is_reserved(named) || named.starts_with(crate::keep_alive::OPTIONS_PREFIX);
             if let Some(prefix) = applicant.mountpoint().filter(|_| !is_own()) {
                 let mounted = TopicName::parse(&[prefix, named].concat());
                 publication.mounted = Some(mounted.map_err(|_| Refusal::Unmountable)?);

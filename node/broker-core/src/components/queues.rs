@@ -129,7 +129,7 @@ impl WorkQueues {
         call: impl FnOnce(&mut Queues, &mut Io<'_>) -> T,
     ) -> T {
         let next_seq = || cx.shared.next_queue_seq();
-        let mut io = Io::new((cx.shared.store(), cx.batch), &next_seq, cx.now);
+        let mut io = Io::new(cx.shared.store(), cx.batch, &next_seq, &*cx.shared.own_clock, cx.now);
         let declarations = std::mem::take(&mut *cx.shared.work.declarations.lock());
         for Declaration { name, before, after } in declarations {
             let groups = before.iter().chain(&after).flat_map(|queue| groups_of(queue));

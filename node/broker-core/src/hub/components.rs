@@ -71,6 +71,8 @@ impl Hub {
             return self.take_directory_frame(*peer, body, now);
         } else if let ChannelEvent::Frame(peer, Channel::KeepAlive, body) = &event {
             return self.take_keep_alive_frame(*peer, body);
+        } else if let ChannelEvent::Frame(peer, Channel::Exclusive, body) = &event {
+            return super::exclusive::take_frame(self, *peer, body, now);
         }
         self.with_components(now, |all, cx| match event {
             ChannelEvent::Up(peer) => all.handle_link_up(peer, LinkKind::Bulk, cx),

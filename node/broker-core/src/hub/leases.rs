@@ -204,6 +204,7 @@ impl Hub {
     fn set_remote_routes(&mut self, origin: NodeKey, added: &[Arc<str>], removed: &[Arc<str>]) {
         self.shared.router.set_remote(origin, added, removed);
         self.part.note_routes(origin, added, removed);
+        self.exclusive.note_routes(origin, added, removed);
     }
 
     /// Whether a peer may be told of a topic's retained value.

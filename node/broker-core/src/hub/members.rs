@@ -1,13 +1,24 @@
 //! The view of other nodes that a node's threads share.
 
+use bytes::Bytes;
+use verge_mesh_proto::internal::BEYOND;
 use verge_mesh_proto::{Addresses, CustodySnapshot, LinkKind, NodeInfo, Service};
-use verge_model::{NodeKey, Now, Point, Role};
+use verge_model::{Class, NodeKey, Now, Point, Role};
 
 use super::{Hub, HubOutput};
 use crate::ledger::{DropReason, Opened, Settled};
 use crate::places::Place;
 use crate::shard::api::Mail;
 use crate::shared::NodeShared;
+
+/// Rows of a backlog that were read before any peer told its time, which each link does at once.
+pub(super) struct ForwardPage {
+    pub(super) peer: NodeKey,
+    pub(super) class: Class,
+    pub(super) from_seq: u64,
+    pub(super) rows: Vec<(u64, Bytes)>,
+    pub(super) at_end: bool,
+}
 
 impl Hub {
     /// Forgets a node that will not come back, here and everywhere; `false`: it is there, or unknown.
@@ -84,10 +95,20 @@ impl Hub {
         let NodeShared { sql, peer_clocks, own_clock, .. } = &*self.shared;
         if is_read && own_clock.is_doubted(now) {
             own_clock.confirm(peer_clocks.lead_over_half(), now);
+            if own_clock.lead().is_some() {
+                // Peers read the deadlines in this node's backlog by it.
+                self.core.restore_clock_skips(own_clock.skips());
+                self.core.watch_wall_clock(now);
+            }
         }
         let offset =
             is_read.then(|| peer_clocks.offset_for_rows(self.core.own().role == Role::Rsu));
         sql.clock.observe(offset, now, || self.shared.next_message_id().seq);
+        if !self.early_pages.is_empty() && !own_clock.is_doubted(now) {
+            for ForwardPage { peer, class, from_seq, rows, at_end } in self.early_pages.drain(..) {
+                self.core.forward_rows(peer, class, from_seq, rows, at_end);
+            }
+        }
     }
 
     pub(super) fn member_up(&mut self, info: NodeInfo) {
@@ -161,6 +182,9 @@ impl Hub {
 /// The ledger counts them, and so raises their event.
 pub(super) fn drop_oldest(hub: &mut Hub, log: CustodySnapshot) {
     let messages = hub.core.drop_oldest(log);
+    if log.peer == BEYOND && messages > 0 {
+        super::neighbours::forget_receipts(hub, log.class, log.acked + 1..=log.acked + messages);
+    }
     let peer = hub.core.info(log.peer).map(|info| info.node_id.as_str());
     tracing::warn!(
         peer,

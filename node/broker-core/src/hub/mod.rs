@@ -21,6 +21,7 @@ mod cut_off;
 mod deferred;
 mod directory;
 mod drain;
+pub(crate) mod exclusive;
 mod fetch;
 mod keep_alive;
 mod learn;
@@ -104,6 +105,7 @@ pub struct Hub {
     asked: BTreeMap<u64, Asker>,
     repair: Repair,
     deferred: Deferred,
+    early_pages: Vec<members::ForwardPage>,
     overtaken: Overtaken,
     taken_back: TakenBack,
     buddy: Buddy,
@@ -112,6 +114,7 @@ pub struct Hub {
     trails: Trails,
     components: Components,
     full: OwnMarkers,
+    exclusive: exclusive::Claims,
     reports: reports::Reports,
     directory: directory::Directory,
     bulk_forms: keep_alive::BulkForms,
@@ -170,6 +173,7 @@ impl Hub {
             asked: BTreeMap::new(),
             repair: Repair::default(),
             deferred: Deferred::default(),
+            early_pages: Vec::new(),
             overtaken: Overtaken::default(),
             taken_back: TakenBack::default(),
             buddy: Buddy::default(),
@@ -177,6 +181,7 @@ impl Hub {
             live: Live::default(),
             trails: Trails::default(),
             full: <_>::default(),
+            exclusive: <_>::default(),
             reports: <_>::default(),
             directory: <_>::default(),
             bulk_forms: <_>::default(),
@@ -208,6 +213,9 @@ impl Hub {
         let groups = this.core.own_routes().filter(|route| route.starts_with(SHARE_PREFIX));
         for group in groups.map(str::to_owned).collect::<Vec<_>>() {
             this.announce_presence(&group, Now::default());
+        }
+        for claim in this.shared.extensions.exclusive.claims() {
+            exclusive::announce(&mut this, &claim, Now::default());
         }
         // Nothing a core says before its first input depends on the time.
         this.drain(Now::default());
@@ -256,6 +264,8 @@ impl Hub {
             ToHub::Leases => {}
             ToHub::Policy => self.follow_rights(now),
             ToHub::Question(server, question) => self.ask_server(server, *question),
+            ToHub::Exclusive(request) => exclusive::ask(self, *request, now),
+            ToHub::Claim(claim) => exclusive::announce(self, &claim, now),
             ToHub::Released(mail) => self.receive_released(mail, now),
             ToHub::Queues(mail) => {
                 self.with_components(now, |all, cx| all.queues.handle_mail(mail, cx))
@@ -370,6 +380,8 @@ impl Hub {
     ) {
         if self.taken_back.asked_for(peer, class, from_seq) {
             self.take_back(peer, class, &rows, at_end, now);
+        } else if self.shared.own_clock.is_doubted(now) {
+            self.early_pages.push(members::ForwardPage { peer, class, from_seq, rows, at_end });
         } else {
             self.core.forward_rows(peer, class, from_seq, rows, at_end);
         }

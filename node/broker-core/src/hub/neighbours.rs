@@ -94,6 +94,14 @@ impl Lending {
     }
 }
 
+/// Deletes the receipts of lent messages that were dropped.
+pub(super) fn forget_receipts(hub: &mut Hub, class: Class, places: std::ops::RangeInclusive<u64>) {
+    let receipts = Receipts { class, store: hub.shared.store(), is_void: &|_| true };
+    if let Err(error) = receipts.attach(&mut [], places, &mut hub.batch) {
+        tracing::error!(%error, "receipts cannot be deleted");
+    }
+}
+
 impl Hub {
     /// A frame has come on the fast link of a peer.
     pub(super) fn note_server_heard(&mut self, peer: NodeKey, now: Now) {

@@ -30,13 +30,13 @@ impl Hub {
         }
     }
 
-    fn add_route(&mut self, route: Arc<str>, now: Now) {
+    pub(super) fn add_route(&mut self, route: Arc<str>, now: Now) {
         if self.core.add_route(Arc::clone(&route), now) {
             self.part.note_own_route(self.shared.node, &route, true);
         }
     }
 
-    fn remove_route(&mut self, route: &str) {
+    pub(super) fn remove_route(&mut self, route: &str) {
         if self.core.remove_route(route) {
             self.part.note_own_route(self.shared.node, route, false);
         }

@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 use verge_model::{Class, Extent, Millis, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
+use verge_storage::space::Space;
 
 use super::journal::{Journal, RowId, Stamp};
 use super::timeline::{Moment, Reading};
@@ -200,6 +201,16 @@ impl Recent {
                 let has_rows = self.classes.iter().any(|class| class.journal.rows() > 0);
                 let expires = has_rows.then(|| now.mono + self.window.age_max);
                 self.journaling = Journaling::Off { expires };
+                return false;
+            }
+            // The journal is the first to give way on a short disk.
+            (_, Some(_)) if shared.storage.space.get() >= Space::Short => {
+                for class in 0..CLASSES {
+                    while self.delete_oldest(class, shared, batch) {
+                        shared.storage.space.want_reclaim();
+                    }
+                }
+                self.journaling = Journaling::On { complete_after: timeline.moment(now.mono) };
                 return false;
             }
             (_, Some(_)) if shared.storage.is_refusing() => {

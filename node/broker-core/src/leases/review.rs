@@ -250,6 +250,14 @@ impl Table {
         }
     }
 
+    /// Whether a node's claim on an exclusive filter counts: not if it may not read that filter.
+    pub(crate) fn may_claim(&mut self, node: NodeKey, filter: &str, shared: &NodeShared) -> bool {
+        let rights = self.rights.current(shared);
+        self.units.get(&node).is_none_or(|unit| {
+            unit.judge_route(filter, None, (node, &rights, self.now.mono), shared).is_admitted
+        })
+    }
+
     /// Judges a leaf's routes again.
     pub(super) fn admit_routes(&mut self, leaf: NodeKey, shared: &NodeShared) {
         let rights = self.rights.current(shared);

@@ -459,6 +459,13 @@ impl Retained {
         self.store.read().bytes()
     }
 
+    /// Whether nine tenths of a limit are used.
+    #[must_use]
+    pub fn is_nearly_full(&self) -> bool {
+        let RetainedLimits { messages_max, bytes_max, .. } = self.limits();
+        self.count() > messages_max / 10 * 9 || self.bytes() > bytes_max / 10 * 9
+    }
+
     /// Removals that are remembered.
     #[must_use]
     pub fn tombstone_count(&self) -> usize {

@@ -12,9 +12,6 @@ use verge_v2x::Verdict;
 
 use crate::shared::NodeShared;
 
-/// Most events that one turn of a shard gives to rules.
-const EVENTS_MAX: usize = 100_000;
-
 const MESSAGE_FIELDS: [&str; 16] = [
     "event",
     "id",
@@ -107,13 +104,7 @@ impl Events {
         fields: Map,
         author: Option<ClientId>,
     ) {
-        let event = event.into();
-        match self.0.len() {
-            ..EVENTS_MAX => self.0.push(Raised { event, fields, author }),
-            _ => {
-                tracing::warn!(event = event.name(), "too many events in one turn; rules miss one")
-            }
-        }
+        self.0.push(Raised { event: event.into(), fields, author });
     }
 
     /// Records what became of a message on its way to a client, if a rule selects that.

@@ -20,6 +20,7 @@ use verge_storage::StoreError;
 use crate::admission::Origin;
 use crate::mail::ToShard;
 use crate::pressure::Slow;
+use crate::shard::access::consent::{self, Subject};
 use crate::shard::access::{metering, quota, realm_rate};
 use crate::shard::api::{Command, HubMail, Mail, Output, SessionNo, Ticket};
 use crate::shard::connection::streams::api::Via;
@@ -116,6 +117,7 @@ impl Shard {
             }
             ToShard::FencePassed(upto) => super::handover::fence::passed(self, upto, now),
             ToShard::Lease(client, mail) => super::handover::leases::take(self, &client, mail, now),
+            ToShard::Exclusive(answer) => consent::take_answer(self, Subject::Exclusive, &answer),
             ToShard::QueuesChanged => membership::review_all(self, now),
             ToShard::Offer(offer) => workers::send::take_offer(self, *offer, now),
             ToShard::Things(step) => things::commit(self, *step, now),
@@ -271,7 +273,7 @@ impl Shard {
                 Timer::Aged(no) => self.aged_timeout(no, now),
                 Timer::Offer(no) => self.offer_timeout(no, now),
                 Timer::Rival(conn) => self.conflict_timeout(conn, now),
-                Timer::Consent(conn) => super::access::consent::handle_timeout(self, conn, now),
+                Timer::Consent(conn) => consent::handle_timeout(self, conn, now),
                 Timer::Trail(no) => self.give_up_trail(no, now),
                 Timer::Drain => self.drain_timeout(now),
                 Timer::Fill => self.fill_timeout(now),

@@ -10,6 +10,7 @@ use super::{Backlog, READ_RETRY, Reserved};
 use crate::output::{Entry, Io};
 use crate::row::{Head, Id, Rows};
 use crate::spec::Overflow;
+use crate::spec::RETENTION_MS_MAX;
 
 /// Most messages of one step: about a millisecond.
 const CHUNK: usize = 2_048;
@@ -123,8 +124,8 @@ impl Backlog {
         let Ok(page) = io.store.scan(Family::Meta, range, CHUNK) else {
             return *read_at = io.now.mono + READ_RETRY;
         };
-        let steps = verge_storage::internal::meta::clock_steps(io.store);
         let mut is_damaged = page.damaged.is_some();
+        let end = range.end.clone();
         self.upkeep.unread = page.rest;
         for (key, value) in &page.rows {
             let Some((seq, wall, head)) = Rows::decode_head(key, value) else {
@@ -135,13 +136,17 @@ impl Backlog {
                 self.upkeep.unread = None;
                 break;
             }
+            let id = Id { at: self.clock.restore(io.times.correct(wall), io.now), seq };
+            let can_expire =
+                head.expiry(id).is_some() || self.queue.spec.retention_ms < RETENTION_MS_MAX;
+            let is_overdue = self.overdue(id, &head, self.clock.time(io.now)).is_some();
+            if (can_expire || is_overdue) && io.times.must_wait(is_overdue, io.now) {
+                self.upkeep.unread = Some(KeyRange { start: key.clone(), end });
+                self.upkeep.read_at = io.now.mono + READ_RETRY;
+                break;
+            }
             self.queue.fill_of(&head).add(&head);
-            self.insert(
-                Id { at: self.clock.restore(steps.correct(wall), io.now), seq },
-                head,
-                Entry::Recovered,
-                io,
-            );
+            self.insert(id, head, Entry::Recovered, io);
         }
         if is_damaged {
             tracing::error!(queue = &*self.queue.name, "damaged messages were skipped");

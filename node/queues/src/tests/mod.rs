@@ -452,7 +452,7 @@ impl Mesh {
         let (node, mut batch) = (&mut self.nodes[at], Batch::new());
         let now = Now { mono: Millis(self.mono), wall: UnixMillis(node.epoch + self.mono) };
         let next_seq = || self.seq.replace(self.seq.get() + 1);
-        let mut io = Io::new((&node.store, &mut batch), &next_seq, now);
+        let mut io = Io::new(&node.store, &mut batch, &next_seq, &RightClock, now);
         let result = input(&mut node.queues, &mut io);
         node.due = node.queues.step(&mut io);
         let outputs = io.into_outputs();
@@ -467,5 +467,17 @@ impl Mesh {
             }
         }
         result
+    }
+}
+
+struct RightClock;
+
+impl crate::StoredTimes for RightClock {
+    fn correct(&self, time: UnixMillis) -> UnixMillis {
+        time
+    }
+
+    fn must_wait(&self, _: bool, _: Now) -> bool {
+        false
     }
 }

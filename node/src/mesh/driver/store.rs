@@ -39,7 +39,10 @@ impl Driver {
     /// Lets retained messages expire, and deletes the rows of those whose removal everyone knows.
     pub(super) fn tidy_retained(&mut self, now: Now) {
         let retained = &self.shared.retained;
-        let is_due = || retained.poll_timeout().is_some_and(|due| due <= now.wall);
+        let is_due = || {
+            retained.poll_timeout().is_some_and(|due| due <= now.wall)
+                && !self.shared.doubts_clock(now)
+        };
         let soon = now.mono + RETAINED_TIDIED_AGAIN;
         // While the writer takes nothing, no more is made for it.
         if !is_due() || !self.commits.is_empty() {

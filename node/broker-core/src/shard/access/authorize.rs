@@ -328,7 +328,7 @@ impl Authorizer {
             return Some(Decision::Decided(Permission::Deny, origin));
         }
         if let Some(shared) = self.confined.as_ref().filter(|_| request.action == Action::Publish)
-            && !match shared.keep_alives.reserves(request.topic) {
+            && !match request.topic.starts_with(crate::keep_alive::OPTIONS_PREFIX) {
                 // An option has no mountpoint, and only the bulk form leaves the node.
                 true => {
                     request.topic != crate::keep_alive::BULK_TOPIC

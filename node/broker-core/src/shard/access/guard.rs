@@ -60,7 +60,7 @@ pub(in crate::shard) struct Guard {
     pub(in crate::shard) pacing: Option<Box<crate::shard::delivery::pacing::Pacing>>,
     /// At a unit, its part in the lease for its client.
     pub(super) lease: Option<Box<crate::leases::holdings::Hold>>,
-    /// At a leaf, what a server says of its last SUBSCRIBE.
+    /// What other nodes say of its last SUBSCRIBE.
     pub(super) consent: Option<Box<super::consent::Consent>>,
     /// The stamp of its password, if the shard authenticated it against `auth.users_file`.
     pub(super) password: Option<verge_access::mark::Stamp>,

@@ -8,6 +8,7 @@ use verge_model::ClientKey;
 use verge_mqtt_proto::TopicFilter;
 
 use super::authorize::{Check, logged};
+use super::consent::{self, Subject};
 use crate::leases::Subscription;
 use crate::mail::{ShardAction, ToHub};
 use crate::router::parts::FilterParts;
@@ -64,7 +65,7 @@ pub(super) fn refuses_subscription(shard: &Shard, id: ConnId, filter: &TopicFilt
     };
     let by = if shared.exceeds_lease(asked) {
         "the unit's lease: subscribe at a regional node, use $local/, or grant the unit --subscribe"
-    } else if super::consent::is_denied(shard, id, filter) {
+    } else if consent::is_denied(shard, id, Subject::Permission, filter) {
         "the permissions of the regional nodes, which differ from this unit's"
     } else {
         return false;

@@ -1,7 +1,7 @@
 //! Encodes messages for a client, and identifies those that must not be sent to it.
 
 use bytes::Bytes;
-use verge_model::{Class, Mutation, Now};
+use verge_model::{Class, Millis, Mutation, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Entry, Inflight};
 use verge_mqtt_proto::topic::alias::{AliasUse, SET_BYTES_MAX};
@@ -9,12 +9,14 @@ use verge_mqtt_proto::{Ack, AckKind, Encode, PacketId, Publish, PublishParts, Qo
 
 use crate::debts;
 use crate::ledger::{DropReason, Settled};
+use crate::own_clock::HOLD_STEP;
 use crate::shard::api::StreamNo;
 use crate::shard::connection::Conn;
 use crate::shard::connection::vectored_output::is_shared;
 use crate::shard::delivery::sent_commands::packet_of;
 use crate::shard::session::Session;
 use crate::shard::turn::counters::Tally;
+use crate::shard::turn::timers::{Timer, Timers};
 use crate::shard::turn::{Effect, Turn};
 use crate::shared::NodeShared;
 
@@ -31,6 +33,25 @@ pub(in crate::shard) fn undue(
     let settled = unsendable(conn, entry, shared.own_clock.now_for(&entry.message, now));
     let too_old = settled.is_none() && shared.is_too_old(shared.queues(), entry, now);
     if too_old { Some(Settled::Dropped(DropReason::TooOld)) } else { settled }
+}
+
+/// Whether an entry waits, because only a clock that no peer has confirmed makes it too old.
+#[inline]
+pub(in crate::shard) fn awaits_clock(
+    conn: &Conn,
+    entry: &Entry,
+    shared: &NodeShared,
+    timers: &mut Timers,
+    now: Now,
+) -> bool {
+    let waits = shared.own_clock.holds(&entry.message, now)
+        && undue(conn, entry, shared, now).is_some_and(is_overdue);
+    if waits {
+        // All attempts within a step set the same timer.
+        let step = HOLD_STEP.as_millis() as u64;
+        timers.set(Millis((now.mono.0 / step + 1) * step), Timer::Paced(conn.id));
+    }
+    waits
 }
 
 /// Whether that reason is the time that it has waited.

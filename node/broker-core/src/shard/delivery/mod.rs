@@ -42,7 +42,7 @@ use crate::shard::api::{ConnId, Delivery, SessionNo};
 use crate::shard::connection::Conn;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::{
-    first_publish, is_overdue, send_inflight, undue, write_publish, write_pubrel,
+    awaits_clock, first_publish, is_overdue, send_inflight, undue, write_publish, write_pubrel,
 };
 use crate::shard::delivery::pacing::Load;
 use crate::shard::delivery::screen::{Screened, deny, screen_next};
@@ -296,6 +296,11 @@ impl Shard {
                         continue;
                     }
                 }
+            }
+            if let Some(entry) = session.outbound.front()
+                && awaits_clock(conn, entry, shared, &mut self.timers, now)
+            {
+                break;
             }
             // What expired, or is larger than the client takes, is settled without being sent
             // [MQTT-3.3.2-5, MQTT-3.1.2-25].

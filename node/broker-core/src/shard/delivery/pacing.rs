@@ -108,8 +108,8 @@ pub(in crate::shard) fn review_all(shard: &mut Shard, now: Now) {
 
 /// A connection's rate may have room again.
 pub(in crate::shard) fn resume(shard: &mut Shard, id: ConnId, now: Now) {
-    let Some(guard) = shard.conns.get_mut(&id).and_then(|conn| conn.guard.as_mut()) else { return };
-    guard.pacing.iter_mut().for_each(|pacing| pacing.is_waiting = false);
+    let pacing = shard.conns.get_mut(&id).and_then(|conn| conn.guard.as_mut()?.pacing.as_mut());
+    pacing.into_iter().for_each(|pacing| pacing.is_waiting = false);
     shard.handle_writable(id, now);
 }
 

@@ -8,7 +8,7 @@ use crate::ledger::Settled;
 use crate::mail::{LeaseMail, ShardAction, ToHub};
 use crate::places::Target;
 use crate::shard::access::authorize::logged;
-use crate::shard::access::consent;
+use crate::shard::access::consent::{self, Subject};
 use crate::shard::access::leases::has_unserved_subscription;
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::session::connect::PendingConnect;
@@ -23,7 +23,7 @@ pub(in crate::shard) fn take(shard: &mut Shard, client: &ClientKey, mail: LeaseM
             // The offer may fail.
             shard.turn.outputs.push_back(ShardAction::Hub(ToHub::Policy));
         }
-        LeaseMail::Answer(answer) => consent::take_answer(shard, &answer),
+        LeaseMail::Answer(answer) => consent::take_answer(shard, Subject::Permission, &answer),
         LeaseMail::Narrowed(_) | LeaseMail::Probe(_) => {}
     }
 }

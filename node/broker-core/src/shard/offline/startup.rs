@@ -22,6 +22,7 @@ use verge_storage::key::{SubscriptionKey, TimerKey};
 use verge_storage::record::SubscriptionRecord;
 use verge_storage::{Family, KeyRange, Store, StoreError, StoreRows};
 
+use crate::extension::exclusive::Claim;
 use crate::leaves::{Lineage, Served};
 use crate::record::{message_from_record, planned_as, subscription_from_record};
 use crate::retained::RetainedValue;
@@ -175,6 +176,7 @@ pub fn routes<S: Store + ?Sized>(
     for row in store.rows::<SubscriptionKey>(range) {
         let Some((key, record)) = readable(row, &mut bad)? else { continue };
         let session = SessionNo(key.session_no);
+        let client = record.subscriber.as_ref().map_or(0, |subscriber| subscriber.client_hash);
         let Some((filter, subscriber)) = route_of(store, shared, shards, key, record, &mut bad)?
         else {
             continue;
@@ -184,7 +186,7 @@ pub fn routes<S: Store + ?Sized>(
         }
         if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX) {
             // Whoever had it has it, even if it is taken.
-            let _taken = shared.extensions.exclusive.claim(sole, session);
+            shared.extensions.exclusive.claim(&Claim { filter: sole.into(), client }, session);
         }
         if !selections.is_empty()
             && let Some(selection) = selections.remove(&(session, filter.clone()))

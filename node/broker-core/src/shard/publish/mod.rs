@@ -179,10 +179,8 @@ impl Shard {
             let topic = self.rewritten_topic(via.conn, publish.topic.to_name());
             match Named::parse(topic, &self.shared, now) {
                 Some(Named { topic, delay: None }) => {
-                    if self.shared.keep_alives.reserves(topic.as_str()) {
+                    if topic.as_str().starts_with(OPTIONS_PREFIX) {
                         return set_options::take(self, (via, no), publish, topic.as_str(), now);
-                    } else if topic.as_str().starts_with(OPTIONS_PREFIX) {
-                        self.shared.keep_alives.note_ignored();
                     }
                     named = Some(topic);
                 }
@@ -240,7 +238,7 @@ impl Shard {
         if publish.qos != QoS::AtMostOnce
             && (self.shared.storage.is_refusing()
                 && (self.is_stored(no, &topic, publish)
-                    || reading.as_ref().is_some_and(|it| it.is_warning()))
+                    || reading.as_ref().is_some_and(|reading| reading.is_warning()))
                 || self.shared.sql.stoppage.is_any()
                     && self.shared.sql.stoppage.refuses(name, &topic, &self.shared))
         {

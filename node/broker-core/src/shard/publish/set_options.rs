@@ -27,6 +27,16 @@ pub(super) fn take(
     topic: &str,
     now: Now,
 ) {
+    if !shard.shared.keep_alives.is_on() {
+        shard.shared.keep_alives.note_ignored();
+        return shard.refuse_publish(
+            via,
+            no,
+            publish,
+            ReasonCode::ImplementationSpecificError,
+            now,
+        );
+    }
     let mut client = Connected { shard, via, has_limits: true, now };
     let admitted = match client.exceeds_payload_max(publish.payload.len()) {
         true => Err(Refusal::TooLarge),

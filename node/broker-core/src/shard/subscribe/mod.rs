@@ -51,7 +51,7 @@ use crate::extension::counts::Counted;
 use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts, NEAR_PREFIX};
 use crate::selection::Request;
 use crate::shard::Shard;
-use crate::shard::access::consent;
+use crate::shard::access::consent::{self, Subject};
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::connection::reason_strings;
 use crate::shard::connection::streams::api::Via;
@@ -116,7 +116,7 @@ impl Shard {
         {
             return is_consumed;
         }
-        if self.shared.is_confined() && consent::awaits(self, via.conn, subscribe, now) {
+        if consent::awaits(self, via.conn, subscribe, now) {
             return false;
         }
         let Subscribe { packet_id, subscription_id, filters, .. } = *subscribe;
@@ -307,12 +307,14 @@ impl Shard {
         subscription: Subscription,
         now: Now,
     ) -> Result<bool, ReasonCode> {
-        let extensions = &self.shared.extensions;
-        if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX)
-            && !extensions.exclusive.claim(sole, no)
-        {
-            extensions.counts.add(Counted::ExclusiveRefused);
-            return Err(ReasonCode::QuotaExceeded);
+        if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX) {
+            let conn = self.sessions.get(&no).and_then(|session| session.conn);
+            if conn.is_some_and(|id| consent::is_denied(self, id, Subject::Exclusive, filter))
+                || !routes::claim(self, no, sole)
+            {
+                self.shared.extensions.counts.add(Counted::ExclusiveRefused);
+                return Err(ReasonCode::QuotaExceeded);
+            }
         }
         if self.importing.contains(&no)
             && let Some(session) = self.sessions.get(&no)

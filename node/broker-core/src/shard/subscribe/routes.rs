@@ -4,6 +4,8 @@ use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
 
 use super::{dormant, needs};
+use crate::extension::exclusive::Claim;
+use crate::mail::{ShardAction, ToHub};
 use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts, NEAR_PREFIX};
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo};
@@ -29,7 +31,7 @@ impl Shard {
         self.note_circle(no, filter);
         if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX) {
             // A session that was restored, or comes from another node, has it even if it is taken.
-            let _taken = self.shared.extensions.exclusive.claim(sole, no);
+            claim(self, no, sole);
         }
         if filter.as_str().starts_with(NEAR_PREFIX) {
             self.begin_following(no);
@@ -57,8 +59,11 @@ impl Shard {
         tag: StreamTag,
         filter: &TopicFilter,
     ) {
-        if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX) {
-            self.shared.extensions.exclusive.release(sole, no);
+        if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX)
+            && let Some(claim) = self.shared.extensions.exclusive.release(sole, no)
+            && self.config.mesh
+        {
+            self.turn.outputs.push_back(ShardAction::Hub(ToHub::Claim(claim)));
         }
         if self.shared.work.is_on() && filter.share().is_some() {
             membership::review_later(self, no);
@@ -114,6 +119,17 @@ impl Shard {
             }
         }
     }
+}
+
+/// Whether a session holds an exclusive filter at this node now: it did, or nobody did.
+pub(super) fn claim(shard: &mut Shard, no: SessionNo, filter: &str) -> bool {
+    let Some(session) = shard.sessions.get(&no) else { return false };
+    let claim = Claim { filter: filter.into(), client: session.client.shard_hash() };
+    let holds = shard.shared.extensions.exclusive.claim(&claim, no);
+    if holds && shard.config.mesh {
+        shard.turn.outputs.push_back(ShardAction::Hub(ToHub::Claim(claim)));
+    }
+    holds
 }
 
 /// The filter, if it names a group. The hub checks a group's

@@ -15,7 +15,7 @@ use crate::shard::access::authorize::Check;
 use crate::shard::api::{Delivery, Pieces, SessionNo};
 use crate::shard::connection::Conn;
 use crate::shard::delivery::encode::{
-    first_publish, is_overdue, send_inflight, undue, write_pubrel,
+    awaits_clock, first_publish, is_overdue, send_inflight, undue, write_pubrel,
 };
 use crate::shard::delivery::pacing::Load;
 use crate::shard::delivery::screen::{Screened, deny, screen_next};
@@ -209,6 +209,11 @@ impl Shard {
                 Target::Gone => Some(Settled::Dropped(DropReason::StreamEnded)),
                 Target::Stream(_) => {
                     match authz.may_receive(conn, entry.message.topic.as_str(), entry.qos) {
+                        Check::Allow
+                            if awaits_clock(conn, entry, shared, &mut self.timers, now) =>
+                        {
+                            break;
+                        }
                         Check::Allow => undue(conn, entry, shared, now),
                         Check::Pending | Check::Unavailable => break,
                         Check::Deny => {
