@@ -262,6 +262,7 @@ impl Node {
         let exporter =
             Exporter::open(&config, "verge", &shared.spans).map_err(StartError::Access)?;
         let mesh = links.as_ref().map(|links| links.identity.mesh_fingerprint());
+        let not_after = links.as_ref().map_or(i64::MAX, |links| links.identity.not_after);
         let rules = Rules::open(&config, Arc::clone(&shared), &stored_settings, mesh);
         let rules = Arc::new(rules.map_err(StartError::Access)?);
         rules.restore_windows(&*store);
@@ -287,7 +288,8 @@ impl Node {
             .collect();
         let now = clock.now();
         if config.mesh.is_on() && !mesh_restored.members.is_empty() {
-            shared.doubt_clock(now);
+            let certificate_ends = not_after.saturating_mul(1_000).cast_unsigned();
+            shared.doubt_clock(now, verge_model::UnixMillis(certificate_ends));
         }
         let policy = Arc::new(access.policy());
         for shard in &mut shards {

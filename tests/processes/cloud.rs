@@ -197,4 +197,19 @@ fn a_restored_lake_raises_an_alarm_and_is_filled_again() {
     cloud.start();
     has_rows(&node, 35);
     assert!(cloud.answer("/readyz").1.contains("the lake lacked 20 rows"));
+
+    // Under the running process, its mount goes, and an older state returns.
+    output_of(Command::new("cp").arg("-a").arg(site.lake()).arg(&copy));
+    send(&node, 7);
+    has_rows(&node, 42);
+    std::fs::rename(site.lake(), site.path("gone")).unwrap();
+    send(&node, 1);
+    until("the commit is refused", || cloud.log().contains("is not the lake that this process"));
+    cloud.signal("STOP");
+    // Its leases have made the directory again.
+    let _ = std::fs::remove_dir_all(site.lake());
+    std::fs::rename(&copy, site.lake()).unwrap();
+    cloud.signal("CONT");
+    has_rows(&node, 43);
+    assert!(cloud.answer("/readyz").1.contains("the lake lacked 27 rows"));
 }

@@ -40,13 +40,16 @@ pub(crate) struct OwnClock {
     is_unstored: AtomicBool,
     node: OnceLock<NodeKey>,
     doubted_since: OnceLock<Now>,
+    /// It started past the end of the node's certificate, so no peer may ever tell the time.
+    is_implausible: AtomicBool,
     /// Set when peers have ended the doubt.
     lead: OnceLock<Duration>,
 }
 
 impl crate::shared::NodeShared {
     /// Lets nothing that is stored expire until a peer has told its time.
-    pub fn doubt_clock(&self, now: Now) {
+    pub fn doubt_clock(&self, now: Now, certificate_ends: UnixMillis) {
+        self.own_clock.is_implausible.store(certificate_ends < now.wall, Ordering::Relaxed);
         self.own_clock.doubted_since.get_or_init(|| now);
     }
 
@@ -63,7 +66,7 @@ impl verge_queues::StoredTimes for OwnClock {
     }
 
     fn must_wait(&self, looks_overdue: bool, now: Now) -> bool {
-        if looks_overdue { self.is_doubted(now) } else { self.awaits_peers(now) }
+        self.is_unconfirmed(if looks_overdue { DOUBT_MAX } else { HOLD_MAX }, now)
     }
 }
 
@@ -84,19 +87,22 @@ impl OwnClock {
     }
 
     pub(crate) fn is_doubted(&self, now: Now) -> bool {
-        self.lead.get().is_none()
-            && self.doubted_since.get().is_some_and(|since| now.mono < since.mono + DOUBT_MAX)
+        self.is_unconfirmed(DOUBT_MAX, now)
     }
 
     /// Whether a message from before the start, which this clock takes for too old, is to wait.
     pub(crate) fn holds(&self, message: &Message, now: Now) -> bool {
-        self.awaits_peers(now)
+        self.is_unconfirmed(HOLD_MAX, now)
             && self.doubted_since.get().is_some_and(|since| message.stamp.wall() < since.wall)
     }
 
-    fn awaits_peers(&self, now: Now) -> bool {
+    fn is_unconfirmed(&self, time_max: Duration, now: Now) -> bool {
         self.lead.get().is_none()
-            && self.doubted_since.get().is_some_and(|since| now.mono < since.mono + HOLD_MAX)
+            && self.doubted_since.get().is_some_and(|since| {
+                // Setting the clock back makes it plausible.
+                now.mono < since.mono + time_max
+                    || self.is_implausible.load(Ordering::Relaxed) && since.wall <= now.wall
+            })
     }
 
     /// Ends the doubt. The clock is ahead of its peers' by `lead`.

@@ -112,6 +112,7 @@ impl Subscribers {
                 "a client's filter has ?KEY=VALUE, which is part of its topic unless session.subscription_filters is set"
             );
         }
+        let filter = crate::router::parts::FilterParts::of(filter).filter;
         let Some(kind) = UNSUPPORTED.iter().position(|prefix| filter.starts_with(prefix)) else {
             return false;
         };

@@ -204,7 +204,8 @@ impl App {
             dead_letters: admin::dead_letters::routes(sink.clone(), replayers),
             queries: Some(Arc::new(Queries::new(lake, &config.lake.dir))),
         };
-        let (followed, sink) = (sink.tables(), commit::spawn(sink));
+        let (followed, data_dir) = (sink.tables(), config.node.data_dir.clone());
+        let sink = commit::spawn(lake_id::Checked { sink, data_dir });
         let keeper = tokio::spawn(keeper.run(tasks_stopped.clone()));
         let upkeep = Upkeep::new(tables, Arc::clone(&sink.counters), tasks_stopped);
         let upkeep = tokio::spawn(upkeep.with_tables(by_table).run(settings.clone()));

@@ -7,7 +7,11 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use object_store::{ObjectStoreExt as _, PutMode};
+use verge_lake::delta::DeltaSink;
+use verge_lake::ingest::{Mark, SinkError, StreamRows, TableWriter};
 use verge_lake::lake::{Lake, LakeError};
+use verge_mesh_proto::uplink::StreamKey;
+use verge_model::NodeId;
 
 /// In the data directory.
 const OWN_FILE: &str = "lake-id";
@@ -25,6 +29,40 @@ pub(crate) enum LakeIdError {
     Lake(#[from] LakeError),
     #[error("lake.dir: {0}")]
     Store(#[from] object_store::Error),
+}
+
+/// Checks the lake before each access, since its mount may go at any time.
+pub(crate) struct Checked {
+    pub(crate) sink: DeltaSink,
+    pub(crate) data_dir: PathBuf,
+}
+
+impl Checked {
+    async fn check(&mut self, table: &str) -> Result<(), SinkError> {
+        let tables = self.sink.tables();
+        let refuse = |error: LakeIdError| SinkError::Store {
+            table: table.to_owned(),
+            detail: error.to_string(),
+        };
+        check(tables.lake(), &self.data_dir).await.map_err(refuse)
+    }
+}
+
+impl TableWriter for Checked {
+    async fn resume_point(
+        &mut self,
+        table: &str,
+        origin: &NodeId,
+        stream: StreamKey,
+    ) -> Result<u64, SinkError> {
+        self.check(table).await?;
+        self.sink.resume_point(table, origin, stream).await
+    }
+
+    async fn commit(&mut self, table: &str, group: &[StreamRows]) -> Result<Vec<Mark>, SinkError> {
+        self.check(table).await?;
+        self.sink.commit(table, group).await
+    }
 }
 
 /// Checks the lake, before anything is written to it.

@@ -45,10 +45,9 @@ impl Refill {
             return None;
         }
         let counted = self.counted.insert(stream, lacking.end).unwrap_or(0);
-        let resume = Frame::Resume { stream, last: watermark }.encode();
         Some(Gap {
             rows: lacking.end.saturating_sub(counted.max(lacking.start)),
-            request: self.asked.insert(stream.origin).then(|| with_tail(&resume, &Wish::NewOffer)),
+            request: self.asked.insert(stream.origin).then(|| new_offer(stream, watermark)),
         })
     }
 
@@ -56,6 +55,11 @@ impl Refill {
         self.asked.remove(&node);
         self.trimmed.retain(|stream, _| stream.origin != node);
     }
+}
+
+/// Asks a node to offer its logs as on a new link.
+pub(crate) fn new_offer(stream: StreamKey, watermark: u64) -> Bytes {
+    with_tail(&Frame::Resume { stream, last: watermark }.encode(), &Wish::NewOffer)
 }
 
 /// The lake skips the rows that it has, so each resume also asks for acknowledged ones.

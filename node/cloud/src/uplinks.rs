@@ -213,9 +213,7 @@ impl Uplinks {
 
     /// The lease has changed: forgets all watermarks, and takes up what nodes have offered.
     fn begin(&mut self) {
-        let config = self.settings.as_ref().map(|it| receiver_config(&it.borrow()));
-        self.receiver = Receiver::new(config.unwrap_or_default());
-        (self.unloaded, self.refill) = <_>::default();
+        self.forget_watermarks();
         if !self.gate.is_open() {
             // It stays doubtful for a time, if it has failed as the holder.
             self.gate.note_health(true);
@@ -223,6 +221,22 @@ impl Uplinks {
         for (from, offer) in self.gate.offers() {
             self.refill.note_offer(&offer);
             self.receiver.handle_frame(from, &offer, self.clock.now());
+        }
+    }
+
+    fn forget_watermarks(&mut self) {
+        let config = self.settings.as_ref().map(|settings| receiver_config(&settings.borrow()));
+        self.receiver = Receiver::new(config.unwrap_or_default());
+        (self.unloaded, self.refill) = <_>::default();
+    }
+
+    /// The lake was restored under this process. New offers show what it lacks, as after a start.
+    fn start_over(&mut self) {
+        self.forget_watermarks();
+        for (node, offer) in self.gate.offers() {
+            if let Ok(Frame::Offer { stream, .. }) = Frame::decode(&offer) {
+                self.acks.handle_answer(node, refill::new_offer(stream, 0), self.clock.now().mono);
+            }
         }
     }
 
@@ -367,6 +381,7 @@ impl Uplinks {
             Answer::Loaded { last: None, .. } => self.gate.note_health(false),
             // A table that can be read may still refuse writes.
             Answer::Loaded { .. } if self.gate.is_open() => {}
+            Answer::WentBack => {}
             Answer::Loaded { .. } => self.gate.note_health(true),
         }
         match answer {
@@ -375,6 +390,7 @@ impl Uplinks {
                 let _ = self.member.core_mut().send_uplink(stream.origin, ack);
             }
             Answer::Loaded { stream, last: Some(last) } => self.on_loaded(stream, last),
+            Answer::WentBack => self.start_over(),
             Answer::Loaded { stream, last: None } => self.on_load_failed(stream),
             Answer::Committed { id, marks: Some(marks) } => {
                 self.receiver.handle_committed(id, &marks, now);

@@ -16,6 +16,9 @@ pub(crate) const WORK_MAX: usize = 16 << 20;
 /// An element of `FOREACH` adds so many times its own weight to that, so the work grows only with the input.
 const WORK_PER_ELEMENT: usize = 8;
 
+/// And this for the other fields of its row.
+const WORK_PER_ROW: usize = 512;
+
 /// Bytes of a decoded document in memory that count as one of work.
 pub(crate) const HELD_PER_WORK: usize = 8;
 
@@ -109,7 +112,8 @@ impl<'a> Evaluation<'a> {
     pub(crate) fn allow_for(&mut self, element: &Value) -> Result<()> {
         let mut left = WORK_MAX;
         element.weigh(&mut left)?;
-        self.budget += WORK_PER_ELEMENT * (WORK_MAX - left);
+        self.budget =
+            WORK_MAX.min(self.budget + WORK_PER_ROW + WORK_PER_ELEMENT * (WORK_MAX - left));
         Ok(())
     }
 
@@ -202,7 +206,7 @@ impl<'a> Evaluation<'a> {
             Expr::In(subject, items) => {
                 let subject = self.weighed(subject, scope)?;
                 for item in items {
-                    if self.weighed(item, scope)? == subject {
+                    if operators::order(&self.weighed(item, scope)?, &subject).is_eq() {
                         return Ok(true.into());
                     }
                 }

@@ -39,10 +39,12 @@ pub use self::action::{Destination, Effect, Planned};
 pub use self::eval::Input;
 pub use self::event::Event;
 pub use self::query::Query;
+pub use self::rule::ClosedWindow;
 pub use self::rule::{Rule, RuleSet, RuleSpec};
 pub use self::schema::Schemas;
 pub use self::template::Template;
 pub use self::value::{Map, Value};
+pub use self::window::Closing;
 pub use self::window::journal::{Entry, Replay};
 
 /// The result of parsing or evaluating. An error is one line for the operator.

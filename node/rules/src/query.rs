@@ -10,6 +10,7 @@ use crate::event::Event;
 use crate::schema::Schemas;
 use crate::value::{Map, Value};
 use crate::window::journal::{self, Entry, Replay, Windows};
+use crate::window::{Closing, FailedWindow};
 use crate::{Result, parse};
 
 /// What begins the name of a bridge in FROM.
@@ -140,12 +141,23 @@ impl Query {
     /// Closes the windows that have ended at `now`. Returns a row, or its error, for each key.
     #[must_use]
     pub fn close(&self, now: u64) -> Vec<Result<Map>> {
-        self.close_recording(now, &mut Vec::new())
+        let closed = self.close_recording(Closing::Due, now, &mut Vec::new());
+        closed.into_iter().map(|row| row.map_err(|failed| failed.cause)).collect()
     }
 
-    pub(crate) fn close_recording(&self, now: u64, entries: &mut Vec<Entry>) -> Vec<Result<Map>> {
+    pub(crate) fn close_recording(
+        &self,
+        closing: Closing,
+        now: u64,
+        entries: &mut Vec<Entry>,
+    ) -> Vec<std::result::Result<Map, FailedWindow>> {
         let Some(window) = &self.statement.window else { return Vec::new() };
-        let closed = self.windows.lock().close(window, now, entries);
+        let mut windows = self.windows.lock();
+        let mut closed = windows.close(window, now, entries);
+        if closing == Closing::All && windows.first_end().is_some() {
+            closed.extend(windows.close_all(window, now, entries));
+        }
+        drop(windows);
         closed.into_iter().filter_map(|closed| window.row(closed, now).transpose()).collect()
     }
 
@@ -197,7 +209,11 @@ fn for_each<'a>(
     let parsed = array.as_json();
     let (mut rows, mut item) = (Vec::new(), Map::new());
     run.partial = &each.partial;
-    for element in parsed.as_ref().unwrap_or(array).array().unwrap_or_default().iter() {
+    let array = parsed.as_ref().unwrap_or(array);
+    if let Value::Map(_) = array {
+        return Err("FOREACH takes an array, and has got an object".to_owned());
+    }
+    for element in array.array().unwrap_or_default() {
         run.allow_for(element)?;
         item.insert(each.item.clone(), element.clone());
         let (input, mut row) = (Over(&item, input, &[]), Map::new());

@@ -14,6 +14,7 @@ use crate::query::Query;
 use crate::schema::Schemas;
 use crate::value::{Map, Value};
 use crate::window::journal::Entry;
+use crate::window::{Closing, FailedWindow};
 
 /// Most rules of a node.
 pub const RULES_MAX: usize = 1_000;
@@ -107,7 +108,7 @@ impl Count {
     ];
 }
 
-/// What the broker must do for one input, or for the windows that close.
+/// What the broker must do for one input.
 #[derive(Debug, Default)]
 pub struct Work {
     /// The effects of its rows.
@@ -116,6 +117,15 @@ pub struct Work {
     pub entries: Vec<Entry>,
     /// The first cause for which it has made fewer effects than it should.
     pub failure: Option<String>,
+}
+
+/// What the broker must do for one key of a window that closes.
+#[derive(Debug)]
+pub struct ClosedWindow {
+    /// Its row, or what is known of it: the input of a dead letter.
+    pub fields: Value,
+    /// It has no entries.
+    pub work: Work,
 }
 
 /// A compiled rule.
@@ -193,7 +203,9 @@ impl Rule {
         {
             Ok(Some(rows)) => {
                 self.add(Count::Passed);
-                self.add_effects(rows, now, &mut work);
+                let mut bytes = 0;
+                rows.into_iter()
+                    .for_each(|row| _ = self.add_effects(row, now, &mut bytes, &mut work));
             }
             Ok(None) => self.add(Count::NoResult),
             Err(error) => {
@@ -204,15 +216,28 @@ impl Rule {
         work
     }
 
-    /// The work for the windows that have ended at `now`.
+    /// The work for the windows that close at `now`. Adds to `entries` what must be stored with it.
     #[must_use]
-    pub fn close_windows(&self, now: u64) -> Work {
-        let mut work = Work::default();
-        let rows = self.query.close_recording(now, &mut work.entries).into_iter();
-        let rows =
-            rows.filter_map(|row| row.map_err(|error| self.fail(Count::Failed, &error, now)).ok());
-        self.add_effects(rows, now, &mut work);
-        work
+    pub fn close_windows(
+        &self,
+        closing: Closing,
+        now: u64,
+        entries: &mut Vec<Entry>,
+    ) -> Vec<ClosedWindow> {
+        let mut bytes = 0;
+        let plan = |row| {
+            let mut work = Work::default();
+            let fields = match row {
+                Ok(row) => self.add_effects(row, now, &mut bytes, &mut work),
+                Err(FailedWindow { cause, fields }) => {
+                    self.fail(Count::Failed, &cause, now);
+                    work.failure = Some(cause);
+                    fields.into()
+                }
+            };
+            ClosedWindow { fields, work }
+        };
+        self.query.close_recording(closing, now, entries).into_iter().map(plan).collect()
     }
 
     /// Whether an input that fails now is within the rate of its dead letters.
@@ -243,29 +268,28 @@ impl Rule {
         self.last_error.lock().clone()
     }
 
-    fn add_effects(&self, rows: impl IntoIterator<Item = Map>, now: u64, work: &mut Work) {
-        let mut bytes = 0;
-        for row in rows {
-            let (undefined, row) = (Planned::undefined_in(&row), Value::from(row));
-            for (index, action) in self.actions.iter().enumerate() {
-                let too_much = || Err(format!("actions made more than {EFFECT_BYTES_MAX} bytes"));
-                match if bytes > EFFECT_BYTES_MAX { too_much() } else { action.effect(&row) } {
-                    Ok(effect) => {
-                        bytes += match &effect {
-                            Effect::Publish(message) => message.payload.len(),
-                            Effect::Append(_, row) | Effect::Call(_, row) => row.len(),
-                            Effect::Log(line) => line.len(),
-                        };
-                        work.effects.push(Planned { effect, undefined });
-                    }
-                    Err(error) => {
-                        let error = format!("actions[{index}]: {error}");
-                        work.failure.get_or_insert_with(|| error.clone());
-                        self.note_action(Err(error), now);
-                    }
+    /// `bytes` counts what the effects so far hold. Returns the row.
+    fn add_effects(&self, row: Map, now: u64, bytes: &mut usize, work: &mut Work) -> Value {
+        let (undefined, row) = (Planned::undefined_in(&row), Value::from(row));
+        for (index, action) in self.actions.iter().enumerate() {
+            let too_much = || Err(format!("actions made more than {EFFECT_BYTES_MAX} bytes"));
+            match if *bytes > EFFECT_BYTES_MAX { too_much() } else { action.effect(&row) } {
+                Ok(effect) => {
+                    *bytes += match &effect {
+                        Effect::Publish(message) => message.payload.len(),
+                        Effect::Append(_, row) | Effect::Call(_, row) => row.len(),
+                        Effect::Log(line) => line.len(),
+                    };
+                    work.effects.push(Planned { effect, undefined });
+                }
+                Err(error) => {
+                    let error = format!("actions[{index}]: {error}");
+                    work.failure.get_or_insert_with(|| error.clone());
+                    self.note_action(Err(error), now);
                 }
             }
         }
+        row
     }
 
     fn add(&self, count: Count) {

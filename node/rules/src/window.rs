@@ -7,6 +7,8 @@
 mod groups;
 pub(crate) mod journal;
 
+use std::cmp::Ordering;
+
 use crate::ast::{Aggregates, Expr, Field, Operator};
 use crate::eval::{Evaluation, Input, Over};
 use crate::value::{Map, Value};
@@ -72,6 +74,22 @@ pub(crate) struct Pane {
     row: Map,
 }
 
+/// Which windows close.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Closing {
+    /// Those that have ended.
+    Due,
+    /// Also the others, as incomplete: the node may never run again.
+    All,
+}
+
+/// A closed window that gives no row.
+pub(crate) struct FailedWindow {
+    pub(crate) cause: String,
+    /// What is known of it.
+    pub(crate) fields: Map,
+}
+
 impl Aggregate {
     pub(crate) fn named(name: &str) -> Option<Self> {
         use Aggregate::{Avg, Count, Last, Max, Min, Sum};
@@ -93,8 +111,8 @@ impl Aggregate {
             Self::Sum | Self::Avg => {
                 operators::apply(Operator::Add, &old, &new, &mut 0).unwrap_or_default()
             }
-            Self::Min => std::cmp::min_by(old, new, order),
-            Self::Max => std::cmp::max_by(old, new, order),
+            Self::Min => extreme(old, new, Ordering::Less),
+            Self::Max => extreme(old, new, Ordering::Greater),
             Self::Count | Self::Last | Self::OfLastInput => new,
         };
         Summary(count + more, value)
@@ -145,6 +163,10 @@ impl Window {
                 (Aggregate::Sum | Aggregate::Avg, value) => {
                     value.float().map(|_| Summary(1, value))
                 }
+                (
+                    Aggregate::Min | Aggregate::Max,
+                    Value::Bool(_) | Value::Array(_) | Value::Map(_),
+                ) => Err("min and max take numbers or text".to_owned()),
                 (_, value) => Ok(Summary(1, value)),
             });
         Ok(Sample {
@@ -159,14 +181,23 @@ impl Window {
         &self,
         (Pane { end, summaries, mut row, .. }, is_incomplete): (Pane, bool),
         now: u64,
-    ) -> Result<Option<Map>> {
+    ) -> std::result::Result<Option<Map>, FailedWindow> {
         let mut run = Evaluation::new(now, None);
         let results = self.aggregates.iter().zip(summaries);
         run.aggregates = results.map(|((kind, _), summary)| kind.result(summary)).collect();
         let values = [end.saturating_sub(self.length).into(), end.into(), is_incomplete.into()];
         let bounds: Map = CLOSING_FIELDS.map(Into::into).into_iter().zip(values).collect();
-        run.select(&self.fields, &bounds, &mut row)?;
-        Ok(run.holds(self.having.as_ref(), &Over(&row, &bounds, &[]))?.then_some(row))
+        let holds = run
+            .select(&self.fields, &bounds, &mut row)
+            .and_then(|_| run.holds(self.having.as_ref(), &Over(&row, &bounds, &[])));
+        match holds {
+            Ok(holds) => Ok(holds.then_some(row)),
+            Err(cause) => {
+                row.extend(bounds);
+                row.insert("aggregates".into(), run.aggregates.into_iter().collect());
+                Err(FailedWindow { cause, fields: row })
+            }
+        }
     }
 
     fn merged(&self, earlier: Pane, later: Pane) -> Pane {
@@ -176,12 +207,18 @@ impl Window {
     }
 }
 
-/// Text that holds a number counts as that number, so that "120" is more than "95".
-fn order(left: &Value, right: &Value) -> std::cmp::Ordering {
-    let number = |it: &Value| {
-        it.bytes().and_then(|text| Value::number_of(text)).unwrap_or_else(|_| it.clone())
+/// Text that holds a number counts as that number, so that "120" is more than "95". Other text yields to numbers.
+fn extreme(old: Value, new: Value, wanted: Ordering) -> Value {
+    let number = |value: &Value| match value.bytes() {
+        Ok(text) => Value::number_of(text).ok(),
+        Err(_) => Some(value.clone()),
     };
-    operators::order(&number(left), &number(right))
+    let is_better = match (number(&new), number(&old)) {
+        (Some(new), Some(old)) => operators::order(&new, &old) == wanted,
+        (None, None) => operators::order(&new, &old) == wanted,
+        (new, _) => new.is_some(),
+    };
+    if is_better { new } else { old }
 }
 
 fn millis(time: &Value) -> Result<u64> {

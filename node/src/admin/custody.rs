@@ -9,7 +9,6 @@ use axum::http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use utoipa::ToSchema;
-use verge_broker_core::hub::Hub;
 use verge_broker_core::internal::{Holdings, Loss, Part};
 use verge_broker_core::shard::api::{Answer, DrainView, Mail, Query};
 use verge_model::{NodeId, NodeKey};
@@ -64,7 +63,14 @@ impl Remainder {
             views.push(view);
         }
         let view = views.into_iter().reduce(DrainView::with).unwrap_or_default();
-        let held = answer_of(mailboxes.hub.inspect(Hub::holdings)).await?.map_err(unreadable)?;
+        let (held, windows) =
+            answer_of(mailboxes.hub.inspect(|hub| (hub.holdings(), hub.rules_with_open_windows())))
+                .await?;
+        let mut held = held.map_err(unreadable)?;
+        // They become rows within a second of the last client's going.
+        if view.on && view.connected == 0 {
+            held[Part::Outbox] += windows;
+        }
         Ok(Self { view, held })
     }
 

@@ -31,7 +31,7 @@ const FULL_MESSAGES: u64 = 10_000;
 /// Backlogs that are less than this part of the reserve together do not give way: that would gain no room.
 const KEPT_PART: u64 = 4;
 
-/// No backlog is cut to less than this part of it, so that many short ones lose nothing.
+/// While all backlogs together are within the reserve, none is cut to less than this part of it.
 const LEVEL_PART: u64 = 64;
 
 /// Rows that are read to estimate the bytes of a log.
@@ -123,16 +123,20 @@ fn bytes_of(store: &dyn Store, log: LogKey) -> u64 {
     ((0..samples).filter_map(sample).sum::<u64>() * bounds.len()).checked_div(samples).unwrap_or(0)
 }
 
-/// Cuts every backlog to three quarters of the largest, and has the store reclaim that. False if it would not help.
+/// Cuts every backlog to three quarters of the largest, or less, and has the store reclaim that. False if it would not help.
 async fn give_way(admin: &Arc<Admin>) -> Result<bool, ApiError> {
     let (sessions, nodes) = (session_backlogs(admin).await?, node_backlogs(admin).await?);
     let of_nodes = || nodes.iter().map(|logs| logs.iter().map(|(_, bytes)| bytes).sum::<u64>());
-    let (largest, reserve) =
-        (of_nodes().fold(sessions.largest, u64::max), admin.disk.disk_use().reserve_bytes);
-    let level = (largest / 4 * 3).max(reserve / LEVEL_PART);
-    if largest <= level || sessions.total + of_nodes().sum::<u64>() <= reserve / KEPT_PART {
+    let largest = of_nodes().fold(sessions.largest, u64::max);
+    let total = sessions.total + of_nodes().sum::<u64>();
+    let Some(level) = level_of(
+        largest,
+        total,
+        admin.disk.room_for_compaction(),
+        admin.disk.disk_use().reserve_bytes,
+    ) else {
         return Ok(false);
-    }
+    };
     tracing::warn!(
         bytes = level,
         "the disk is nearly full; backlogs for absent sessions and nodes are cut to this size"
@@ -150,6 +154,14 @@ async fn give_way(admin: &Arc<Admin>) -> Result<bool, ApiError> {
             return Ok(true);
         }
     }
+}
+
+/// The size to which backlogs are cut, if that gains room. A compaction copies what is left before it frees anything.
+fn level_of(largest: u64, total: u64, room: Option<u64>, reserve: u64) -> Option<u64> {
+    let left = room.unwrap_or(u64::MAX).min(total / 4 * 3);
+    let level = (u128::from(largest) * u128::from(left)).checked_div(total.into())? as u64;
+    let level = if total <= reserve { level.max(reserve / LEVEL_PART) } else { level };
+    (level < largest && total > reserve / KEPT_PART).then_some(level)
 }
 
 /// The oldest messages that one node's logs must lose to be within `level`, lowest class first.
@@ -217,6 +229,16 @@ mod tests {
     use verge_model::Class::{Bulk, Control, Telemetry};
 
     use super::*;
+
+    #[test]
+    fn short_backlogs_give_way_only_if_they_are_many_and_long_ones_as_far_as_needed() {
+        assert_eq!([4_000, 40_000].map(|total| level_of(80, total, None, 6_400)), [None, Some(60)]);
+        assert_eq!(
+            [None, Some(5_000)].map(|room| level_of(20_000, 20_000, room, 6_400)),
+            [Some(15_000), Some(5_000)]
+        );
+        assert_eq!(level_of(1_500, 1_500, None, 6_400), None);
+    }
 
     #[test]
     fn a_node_loses_its_lowest_classes_first() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use verge_broker_core::shard::api::Mail;
 use verge_mesh::pem::expiry;
+use verge_rules::Closing;
 use verge_runtime::idle::Pace;
 use verge_runtime::{clock, systemd};
 
@@ -117,7 +118,11 @@ impl Node {
                     }
                     () = service.tick() => {
                         self.restart_if_copied();
-                        self.tell_service(is_leaving || *self.wanted.borrow() != Wanted::Serving);
+                        let is_draining = is_leaving || *self.wanted.borrow() != Wanted::Serving;
+                        self.tell_service(is_draining);
+                        if is_draining && matches!(self.listeners.seats(), (0, _)) {
+                            self.mailboxes.shards[0].put(ShardMail(Mail::CloseWindows(Closing::All)));
+                        }
                     }
                     thread = self.alarms.recv() => {
                         return Reason::Broken(format!("thread {thread} ended"));

@@ -206,6 +206,7 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
             CtlCommand::Nodes
                 | CtlCommand::Access(super::access::AccessCommand::Auth(_))
                 | CtlCommand::Outbox
+                | CtlCommand::DeadLetters { .. }
                 | CtlCommand::Reload
                 | CtlCommand::Drain(_)
                 | CtlCommand::Kick { .. }

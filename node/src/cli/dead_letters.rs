@@ -59,5 +59,5 @@ pub(super) fn ctl(
     let ids = choice.ids.iter().map(|id| id.parse::<u64>().map_or_else(|_| json!(id), Value::from));
     let ids = (!choice.all).then(|| Vec::from_iter(ids));
     let body = json!({"destination": choice.destination, "ids": ids});
-    Ok((api.call(Method::POST, &format!("/api/v1/dead-letters/{verb}"), Some(&body))?, &[]))
+    Ok((api.call(Method::POST, &format!("/api/v1/dead-letters/{verb}{page}"), Some(&body))?, &[]))
 }

@@ -113,6 +113,8 @@ pub fn run(RulesCommand::Test(args): &RulesCommand) -> Result<(), Failure> {
     let context = codec::from_json(args.context.as_bytes());
     let context = context.map_err(|cause| Failure::setup(format!("--context: {cause}")))?;
     let rows = try_out(&args.sql, &context, &schemas, wall().0).map_err(Failure::setup)?;
+    let query = verge_rules::Query::compile(&args.sql, &schemas).map_err(Failure::setup)?;
+    query.doubts().iter().for_each(|doubt| eprintln!("warning: {doubt}"));
     let json = codec::to_json(&rows.into_iter().collect());
     print_ignoring_closed_pipe(&format!("{}\n", String::from_utf8_lossy(&json)));
     Ok(())

@@ -9,6 +9,8 @@ use tokio::sync::oneshot;
 use verge_broker_core::rules::{Custody, Ingress};
 use verge_broker_core::shard::api::Mail;
 use verge_broker_core::shared::NodeShared;
+use verge_model::internal::RULE_PRINCIPAL;
+use verge_mqtt_proto::TopicName;
 use verge_rules::delivery::Reading;
 use verge_service::bridge::{Bridge, Exchange, Incoming, Receipt, Report, Sharing, StoredSession};
 use verge_storage::key::{KeyBuf, KeyRange};
@@ -32,6 +34,8 @@ const SESSIONS_MAX: usize = 64;
 pub(super) struct NodeBridge {
     pub(super) bridge: Arc<Bridge>,
     shared: Arc<NodeShared>,
+    /// One for each filter.
+    local_topics: Vec<TopicName>,
     pub(super) standby: AtomicU64,
     pub(super) connected: AtomicU64,
     pub(super) sent: AtomicU64,
@@ -47,6 +51,7 @@ impl NodeBridge {
     pub(super) fn new(bridge: Bridge, shared: Arc<NodeShared>) -> Self {
         let (standby, connected, sent, expired, received, skipped) = <_>::default();
         Self {
+            local_topics: bridge.local_topics(),
             bridge: Arc::new(bridge),
             shared,
             standby,
@@ -95,7 +100,7 @@ impl NodeBridge {
             }
             let reads = arriving.len() < ARRIVING_MAX.0 && arriving_bytes < ARRIVING_MAX.1;
             let (has_arrivals, has_room) = (!arriving.is_empty(), reading != Reading::Paused);
-            let reports = tokio::select! {
+            let mut reports = tokio::select! {
                 biased;
                 is_taken = async { (&mut arriving[0].2).await }, if has_arrivals => {
                     let Some((receipt, bytes, _)) = arriving.pop_front() else { continue };
@@ -117,6 +122,13 @@ impl NodeBridge {
             };
             self.connected.store(exchange.is_connected().into(), Ordering::Relaxed);
             self.standby.store(sharing.is_standby().into(), Ordering::Relaxed);
+            if self.bridge.shared_client_id().is_some()
+                && reports.iter().any(|report| matches!(report, Report::Received(..)))
+                && let Some(cause) = self.lack_of_grant()
+            {
+                reports.retain(|report| !matches!(report, Report::Received(..)));
+                exchange.close(cause);
+            }
             for report in reports {
                 match report {
                     Report::Failing(cause) => stream.note_failure(cause),
@@ -175,16 +187,21 @@ impl NodeBridge {
         is_taken
     }
 
-    /// A node that would drop the messages must not receive them for the others.
+    /// Why this node would drop the messages. It then does not receive them for the others.
     fn lack_of_grant(&self) -> Option<String> {
         let (grants, node) = (&self.shared.grants, self.shared.node);
-        let mut topics = self.bridge.local_topics().into_iter();
-        let topic = topics.find(|topic| {
-            grants.is_enforced() && !grants.may_publish(node, None, topic.as_str())
-        })?;
-        Some(format!(
-            "no node receives its messages: this one's grant lacks --publish for topics like {topic}"
-        ))
+        let author = [self.bridge.destination().text(), RULE_PRINCIPAL].join("\0");
+        let is_refused = |topic: &&TopicName| {
+            grants.is_enforced() && !grants.may_publish(node, Some(&author), topic.as_str())
+        };
+        let topic = self.local_topics.iter().find(is_refused)?;
+        Some(format!("this node's grant lacks --publish for its messages, such as {topic}"))
+    }
+
+    /// A shared session waits for a node with the grant, and reports that itself.
+    pub(super) fn warning(&self) -> Option<String> {
+        let cause = self.lack_of_grant().filter(|_| self.bridge.shared_client_id().is_none())?;
+        Some(format!("{}: {cause}", self.bridge.destination()))
     }
 
     /// The sessions that this node has used. Notes the present filters before they are subscribed to.

@@ -39,7 +39,7 @@ use verge_config::internal::Configuration;
 use verge_connect::web::blocking;
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::uplink::SINK_PREFIX;
-use verge_rules::{Destination, Rule, RuleSet, RuleSpec};
+use verge_rules::{Closing, Destination, Rule, RuleSet, RuleSpec};
 use verge_runtime::clock::{instant, wall};
 use verge_runtime::supervise::supervise;
 pub use verge_service::bridge;
@@ -322,13 +322,14 @@ impl Rules {
     /// A line for each rule that has failed or cannot work as meant, and for each webhook and bridge that fails or is stuck.
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
         let failed = self.dead_letters().of_rules().into_iter().map(|(id, count)| {
-            format!("rule {id} has failed for {count} inputs: `verge ctl dead-letters` has them and the causes")
+            format!("rule {id} has failed for {count} inputs: `verge ctl dead-letters --node {}` has them and the causes", self.node.0)
         });
         let doubt = |rule: &Arc<Rule>| {
             Some(format!("rule {}: {}", rule.spec().id, rule.query().doubts().first()?))
         };
         let doubts = Vec::from_iter(self.running.borrow().rules().iter().filter_map(doubt));
-        failed.chain(doubts).chain(self.destination_warnings())
+        let ungranted = self.bridges.iter().filter_map(|bridge| bridge.warning());
+        failed.chain(doubts).chain(ungranted).chain(self.destination_warnings())
     }
 
     /// The cloud tier reports on sinks.
@@ -395,6 +396,6 @@ async fn close_windows(mut rules: watch::Receiver<RuleSet>, shard: ShardMailbox)
             () = tokio::time::sleep(left), if end.is_some() => {}
             changed = rules.changed() => if changed.is_err() { return },
         }
-        shard.put(ShardMail(Mail::CloseWindows));
+        shard.put(ShardMail(Mail::CloseWindows(Closing::Due)));
     }
 }

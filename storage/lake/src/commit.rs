@@ -48,6 +48,8 @@ pub enum Answer {
         /// Its watermark; `None`: the sink failed, which was logged.
         last: Option<u64>,
     },
+    /// To a [`Request::Commit`] for a table that has gone backwards. All watermarks must be read again.
+    WentBack,
     /// To [`Request::Commit`].
     Committed {
         /// The commit.
@@ -144,6 +146,10 @@ async fn store(sink: &mut impl TableWriter, commit: Commit, counts: &SinkCounter
     for (table, group) in tables {
         match store_table(sink, &table, &group, counts).await {
             Ok(stored) => marks.extend(stored.into_iter().map(|mark| (mark.stream, mark.last))),
+            Err(SinkError::WentBack { .. }) => {
+                counts.health.handle_committed();
+                return Answer::WentBack;
+            }
             Err(error) => {
                 counts.commit_failures.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(%error, "commit failed; it is tried again");

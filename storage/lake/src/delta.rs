@@ -109,6 +109,7 @@ impl DeltaSink {
         Err(sink_error(name, TableError::Conflict))
     }
 
+    /// Under [`Watermarks::Skip`], a table that has gone backwards gets no rows, and gives no marks.
     async fn try_commit(
         &self,
         name: &str,
@@ -133,6 +134,9 @@ impl DeltaSink {
                     table = name, origin = %stream.origin, before, after = stream.after,
                     "the table has lost rows that were acknowledged"
                 );
+                if skips {
+                    return Ok(Vec::new());
+                }
             }
             builder.append(stream, if skips { before } else { 0 });
             let last = stream.last.max(before);
@@ -167,7 +171,10 @@ impl TableWriter for DeltaSink {
     }
 
     async fn commit(&mut self, name: &str, group: &[StreamRows]) -> Result<Vec<Mark>, SinkError> {
-        self.commit_rows(name, (group, Watermarks::Skip)).await
+        let marks = self.commit_rows(name, (group, Watermarks::Skip)).await?;
+        (marks.len() == group.len())
+            .then_some(marks)
+            .ok_or_else(|| SinkError::WentBack { table: name.to_owned() })
     }
 }
 

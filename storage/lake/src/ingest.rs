@@ -41,6 +41,12 @@ pub enum SinkError {
         /// The store's own words, in one line.
         detail: String,
     },
+    /// The table lacks rows that were acknowledged. Nothing was stored, so that they can still come.
+    #[error("table '{table}' has gone backwards")]
+    WentBack {
+        /// The table.
+        table: String,
+    },
     /// Other writers were faster each time. Nothing was stored.
     #[error("table '{table}': {attempts} commits in a row met another writer's")]
     Contended {

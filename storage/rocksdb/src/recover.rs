@@ -126,7 +126,7 @@ impl RocksStore {
         let mut failed = self.committing.lock();
         let Some(state) = failed.as_mut() else { return Ok(()) };
         let config = &self.opening.config;
-        let wanted = (config.reserve_bytes / 2).max(REOPEN_BYTES_LEAST);
+        let wanted = self.bytes_to_reopen();
         if free_bytes < wanted {
             let detail = format!("{free_bytes} bytes are free, {wanted} are needed to go on");
             return Err(StoreError::Full { detail });
@@ -164,6 +164,10 @@ impl RocksStore {
 }
 
 impl RocksStore {
+    pub(crate) fn bytes_to_reopen(&self) -> u64 {
+        (self.opening.config.reserve_bytes / 2).max(REOPEN_BYTES_LEAST)
+    }
+
     fn reopen(
         &self,
         damaged: Option<(Family, PathBuf)>,

@@ -24,6 +24,21 @@ use crate::store::RocksStore;
 pub(crate) const COMMIT_LONG: Duration = Duration::from_millis(250);
 
 impl RocksStore {
+    pub(crate) fn background_errors(&self) -> u64 {
+        self.db().ok().and_then(|db| db.property_int_value(BACKGROUND_ERRORS).ok()?).unwrap_or(0)
+    }
+
+    /// After ENOSPC, RocksDB starts no compaction whose input exceeds the free space, although it would
+    /// write next to nothing. Only opening the database again ends that.
+    pub(crate) fn open_anew(&self) {
+        let Ok(db) = self.db() else { return };
+        tracing::warn!("a compaction has failed for lack of room; the store is opened again");
+        db.cancel_all_background_work(false);
+        if let Err(error) = db.flush() {
+            self.committing.lock().get_or_insert_with(|| self.uncommitted(&error, &[]));
+        }
+    }
+
     /// Gives up the write that is under way if nothing is left that could let it go on.
     pub(crate) fn end_standstill(&self) {
         let Ok(db) = self.db() else { return };

@@ -122,7 +122,7 @@ impl RocksStore {
     }
 
     /// Notes a failed commit: there are no more until the store was opened anew.
-    fn uncommitted(&self, error: &rocksdb::Error, batches: &[Batch]) -> Failed {
+    pub(crate) fn uncommitted(&self, error: &rocksdb::Error, batches: &[Batch]) -> Failed {
         let is_damage = error.kind() == ErrorKind::Corruption;
         let error = error::disk(error);
         // Of a damaged file that a compaction came to, the next write tells.

@@ -88,7 +88,14 @@ impl RocksStore {
         }
         self.look_at_room(free);
         self.room.take(&self.opening.config, free);
-        self.health.space.reclaim(|| self.compact_queues());
+        self.health.space.reclaim(|| {
+            let before = self.background_errors();
+            self.compact_queues();
+            let has_room = || self.free_bytes().is_ok_and(|free| free >= self.bytes_to_reopen());
+            if self.background_errors() > before && has_room() {
+                self.open_anew();
+            }
+        });
         let scarce = free < self.opening.config.reserve_bytes;
         if scarce || self.queue_files() > free / FREE_PART {
             self.make_room(if scarce { ROOM_PART } else { 1 });
@@ -204,6 +211,14 @@ impl RocksStore {
             compaction_written_bytes: count(Ticker::CompactWriteBytes),
             stalled_micros: count(Ticker::StallMicros),
         }
+    }
+
+    /// How much a compaction can write, if that is less than the largest one would.
+    #[must_use]
+    pub fn room_for_compaction(&self) -> Option<u64> {
+        let (config, free) = (&self.opening.config, self.free_bytes().ok()?);
+        let room = free.saturating_sub(config.reserve_bytes / 2).max(free / 2);
+        (room < column_family::compaction_bytes_max(config)).then_some(room)
     }
 
     fn free_bytes(&self) -> Result<u64, StoreError> {

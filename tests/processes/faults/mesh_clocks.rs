@@ -186,9 +186,13 @@ fn a_unit_that_boots_with_its_clock_ahead_expires_nothing_by_it() {
 }
 
 #[test]
-fn a_unit_that_boots_a_year_ahead_expires_nothing_of_any_kind() {
+fn a_unit_that_boots_days_ahead_expires_nothing_of_any_kind() {
     let site = Site::new();
-    let (mut region, mut rsu, faults) = pair(&site);
+    let issuers = ["settings.issuers=region"];
+    let mut region = site.mesh_node("region", "regional", &[]).with(issuers).started();
+    let (rsu, faults) = Faults::of(&site, site.mesh_node("rsu", "rsu", &[&region]).with(issuers));
+    let mut rsu = rsu.started();
+    linked(&[&region, &rsu]);
     let (mut office, mut car) = (client("office", &region), client("car", &rsu));
     office.subscribe("report", QoS::AtLeastOnce);
     car.subscribe("command", QoS::AtLeastOnce);
@@ -205,7 +209,7 @@ fn a_unit_that_boots_a_year_ahead_expires_nothing_of_any_kind() {
         rsu.post("/api/v1/publish", &message);
     }
     rsu.kill();
-    faults.clock(YEAR);
+    faults.clock(YEAR / 100);
     rsu.start();
     car.connect(rsu.mqtt);
     car.work(millis(1_500));

@@ -37,7 +37,7 @@ impl Publisher {
     fn new(node: &Node, qos: QoS, payload_bytes: usize) -> Self {
         let mut client = Client::v5(&format!("publisher-{}", qos.bits()));
         client.refused = Some(Vec::new());
-        client.connect(node.mqtt);
+        client.connect_patiently(node.mqtt);
         let rng = SmallRng::seed_from_u64(7);
         Self { client, qos, payload_bytes, rng, next: 0, taken: Vec::new() }
     }

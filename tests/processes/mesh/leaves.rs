@@ -82,6 +82,8 @@ fn an_exclusive_filter_has_one_subscriber_in_the_region() {
         [GrantedQos1, QuotaExceeded]
     );
 
+    r.signal("STOP");
+    assert_eq!(take(standby, "orders"), QuotaExceeded);
     r.kill();
     r.start();
     [&a, &b, &c].into_iter().for_each(|unit| linked(&[&r, unit]));

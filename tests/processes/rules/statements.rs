@@ -221,6 +221,25 @@ fn denials_and_alarms_are_events() {
 }
 
 #[test]
+fn a_drain_closes_windows_and_one_that_fails_leaves_a_dead_letter() {
+    let site = Site::new();
+    let sql = "SELECT payload.k AS k, 6 / sum(payload.n) AS x, window_incomplete AS cut FROM 't' GROUP BY k, tumbling('24h')";
+    let head = site.default_mesh_node("head", "regional", &[]).started();
+    let unit = site.default_mesh_node("unit", "rsu", &[&head]);
+    let unit = configured(&site, unit, &rule("r", sql, &republish("out"))).started();
+    crate::node::linked(&[&head, &unit]);
+    let (mut reader, mut car) = (subscriber(&head, "reader", "out"), connected(&unit, "car"));
+    [json!({"k": "good", "n": 3}), json!({"k": "bad", "n": 0})]
+        .iter()
+        .for_each(|report| send(&mut car, "t", report));
+    car.disconnect();
+    unit.post("/api/v1/drain?stay=true", &json!({}));
+    assert_eq!(next_row(&mut reader), json!({"k": "good", "x": 2.0, "cut": true}));
+    crate::time::until("there is a letter", || !unit.list("dead-letters").is_empty());
+    assert_eq!(unit.list("dead-letters")[0]["row"]["aggregates"], json!([0]));
+}
+
+#[test]
 fn a_window_survives_an_orderly_restart() {
     let site = Site::new();
     let sql = "SELECT count(*) AS n FROM 't' \

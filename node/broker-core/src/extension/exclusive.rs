@@ -57,11 +57,15 @@ impl ExclusiveFilters {
         self.count.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether the session holds the filter now: it did, or nobody did.
+    /// Whether the session holds the filter now: it did, or an older one of its client, or nobody.
     pub(crate) fn claim(&self, claim: &Claim, session: SessionNo) -> bool {
         let mut holders = self.holders.lock();
         let new = || Holder { session, claim: claim.clone() };
-        let holder = holders.entry(Arc::clone(&claim.filter)).or_insert_with(new).session;
+        let holder = holders.entry(Arc::clone(&claim.filter)).or_insert_with(new);
+        if holder.claim == *claim {
+            holder.session = session.max(holder.session);
+        }
+        let holder = holder.session;
         self.count.store(holders.len(), Ordering::Relaxed);
         holder == session
     }
@@ -96,8 +100,11 @@ mod tests {
         let (filters, a) = (ExclusiveFilters::default(), claim("a"));
         assert!(filters.claim(&a, SessionNo(1)) && filters.claim(&a, SessionNo(1)));
         assert_eq!(filters.release("a", SessionNo(2)), None);
-        assert!(!filters.claim(&a, SessionNo(2)) && filters.is_any());
-        assert_eq!(filters.release("a", SessionNo(1)), Some(a.clone()));
+        assert!(
+            !filters.claim(&Claim { client: 1, ..a.clone() }, SessionNo(2)) && filters.is_any()
+        );
+        assert!(filters.claim(&a, SessionNo(3)) && !filters.claim(&a, SessionNo(1)));
+        assert_eq!(filters.release("a", SessionNo(3)), Some(a.clone()));
         assert!(!filters.is_any() && filters.claim(&a, SessionNo(2)));
     }
 

@@ -37,6 +37,8 @@ pub struct Request {
 enum Frame {
     Request(Request),
     Answer(Answer),
+    /// The sender answers requests, as an earlier release does not.
+    Arbitrates,
 }
 
 #[derive(Debug)]
@@ -48,6 +50,8 @@ struct Reservation {
 
 #[derive(Debug, Default)]
 pub(super) struct Claims {
+    /// The linked nodes that can be the arbiter.
+    arbiters: BTreeSet<NodeKey>,
     /// Those of the region's other nodes. They are bounded like all routes.
     remote: BTreeSet<(Claim, NodeKey)>,
     /// Oldest first.
@@ -100,6 +104,15 @@ pub(super) fn announce(hub: &mut Hub, claim: &Claim, now: Now) {
     }
 }
 
+/// The fast link to a peer has begun or ended.
+pub(super) fn reset_link(hub: &mut Hub, peer: NodeKey) {
+    hub.exclusive.arbiters.remove(&peer);
+    let is_near = hub.core.info(peer).is_some_and(|info| info.region == hub.core.own().region);
+    if is_near && hub.directory.is_reader(peer) && !hub.shared.leaves.is_leaf() {
+        send(hub, peer, &Frame::Arbitrates);
+    }
+}
+
 /// Asks the arbiter on behalf of a shard.
 pub(super) fn ask(hub: &mut Hub, request: Request, now: Now) {
     let (core, own) = (&hub.core, hub.shared.node);
@@ -109,7 +122,7 @@ pub(super) fn ask(hub: &mut Hub, request: Request, now: Now) {
     };
     let own_rank =
         (!hub.shared.leaves.is_leaf()).then_some((core.own().role != Role::Regional, own));
-    match hub.directory.readers().filter_map(rank).chain(own_rank).min() {
+    match hub.exclusive.arbiters.iter().copied().filter_map(rank).chain(own_rank).min() {
         Some((_, arbiter)) if arbiter != own => send(hub, arbiter, &Frame::Request(request)),
         Some(_) | None => {
             let answer = decide(hub, own, request, now);
@@ -124,6 +137,7 @@ pub(super) fn take_frame(hub: &mut Hub, peer: NodeKey, body: &[u8], now: Now) {
             let answer = decide(hub, peer, request, now);
             send(hub, peer, &Frame::Answer(answer));
         }
+        Ok(Frame::Arbitrates) => _ = hub.exclusive.arbiters.insert(peer),
         Ok(Frame::Answer(answer)) if !hub.core.is_leaf(peer) => tell_shard(hub, answer),
         Ok(Frame::Answer(_)) | Err(_) => hub.shared.counters.bad_frame(1),
     }

@@ -36,6 +36,7 @@ impl Hub {
         self.reset_leaf_link(peer);
         self.reset_lease_link(peer, now);
         self.reset_directory_link(peer);
+        super::exclusive::reset_link(self, peer);
         self.bulk_forms.reset_link(peer);
         match self.core.holds_for(peer) {
             true => self.shared.custody.replaced.write().insert(peer),
@@ -53,6 +54,7 @@ impl Hub {
         self.reset_leaf_link(peer);
         self.reset_lease_link(peer, now);
         self.reset_directory_link(peer);
+        super::exclusive::reset_link(self, peer);
         self.bulk_forms.reset_link(peer);
         let is_stranger = self.shared.leaves.is_leaf() && self.core.info(peer).is_none();
         if is_stranger || self.core.is_routed_to(peer) {

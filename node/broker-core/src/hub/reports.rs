@@ -120,6 +120,14 @@ impl Hub {
         Ok(held)
     }
 
+    /// How many rules have inputs that are in no row yet.
+    #[must_use]
+    pub fn rules_with_open_windows(&self) -> u64 {
+        let active = self.shared.sql.active();
+        active.rules.rules().iter().filter(|rule| rule.query().open_since().is_some()).count()
+            as u64
+    }
+
     /// What decommissioned nodes held by their last reports, since this one started.
     #[doc(hidden)]
     #[must_use]

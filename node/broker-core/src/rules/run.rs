@@ -11,7 +11,7 @@ use verge_mqtt_proto::OwnedPublishProperties;
 use verge_mqtt_proto::message::Message;
 use verge_rules::action::{Planned, Publication};
 use verge_rules::rule::Work;
-use verge_rules::{Destination, Effect, Entry, Input, Rule, Value, codec};
+use verge_rules::{ClosedWindow, Closing, Destination, Effect, Entry, Input, Rule, Value, codec};
 use verge_storage::key::KeyBuf;
 use verge_storage::record::OutboxRecord;
 use verge_storage::{Batch, Family, Op, Promise};
@@ -251,15 +251,20 @@ impl<'a> Run<'a> {
     }
 
     /// Runs the actions of the windows that have ended.
-    pub(crate) fn close_windows(&mut self) {
+    pub(crate) fn close_windows(&mut self, closing: Closing) {
         for rule in self.active.rules.rules() {
             self.rows.reach_ms =
                 rule.query().open_since().map_or(0, |since| self.now.wall.0.saturating_sub(since));
-            let Work { effects, entries, .. } = rule.close_windows(self.now.wall.0);
+            let mut entries = Vec::new();
+            let closed = rule.close_windows(closing, self.now.wall.0, &mut entries);
             self.store_windows(rule, entries);
-            for planned in effects {
+            for ClosedWindow { fields, work } in closed {
                 self.chained_effects = 0;
-                self.apply(rule, vec![planned]);
+                if let Some(reason) = work.failure.or(self.apply(rule, work.effects))
+                    && let verge_rules::Value::Map(fields) = fields
+                {
+                    self.keep_letter(rule, reason, &*fields);
+                }
             }
         }
     }

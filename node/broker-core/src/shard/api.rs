@@ -226,8 +226,8 @@ pub enum Mail {
     Ingress(Box<crate::rules::Ingress>),
     /// The outputs of a function.
     Outputs(Box<crate::rules::Outputs>),
-    /// A window of an SQL rule has ended.
-    CloseWindows,
+    /// Windows of SQL rules are to close.
+    CloseWindows(verge_rules::Closing),
     /// An event of the node, such as an alarm, with its fields for SQL rules.
     Event(verge_rules::Event, verge_rules::Map),
     /// A question of the administrator; the answer goes through the closure.
@@ -280,7 +280,7 @@ impl std::fmt::Debug for Mail {
             Self::Publish(_) => "Publish",
             Self::Ingress(_) => "Ingress",
             Self::Outputs(_) => "Outputs",
-            Self::CloseWindows => "CloseWindows",
+            Self::CloseWindows(_) => "CloseWindows",
             Self::Event(..) => "Event",
             Self::Query(..) => "Query",
             Self::Kick(_) => "Kick",

@@ -183,7 +183,7 @@ impl Shard {
             Mail::Outputs(outputs) => self.take_outputs(*outputs, None, now),
             Mail::Ingress(ingress) => self.handle_ingress(ingress, now),
             Mail::Event(event, fields) => self.tally.events.push(event, fields, None),
-            Mail::CloseWindows => self.close_windows(now),
+            Mail::CloseWindows(closing) => self.close_windows(closing, now),
             Mail::Query(query, reply) => {
                 self.tally.flush(&self.shared);
                 reply(self.answer(&query, now));

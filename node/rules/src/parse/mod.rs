@@ -21,6 +21,10 @@ use crate::event::Event;
 use crate::schema::Schemas;
 use crate::window::CLOSING_FIELDS;
 
+/// No message has a topic that begins so.
+const SUBSCRIPTION_PREFIXES: [&str; 7] =
+    ["$queue/", "$exclusive/", "$local/", "$region/", "$geo/", "$near/", "$every/"];
+
 /// Longest statement.
 const SQL_BYTES_MAX: usize = 32 * 1024;
 
@@ -222,6 +226,9 @@ impl Parser<'_> {
         match TopicFilter::parse(&filter) {
             Err(error) => return refuse(&error.to_string()),
             Ok(parsed) if parsed.share().is_some() => return refuse("a rule is in no group"),
+            Ok(_) if SUBSCRIPTION_PREFIXES.iter().any(|prefix| filter.starts_with(prefix)) => {
+                return refuse("that prefix is only for subscriptions");
+            }
             Ok(_)
                 if Event::is_topic(&filter)
                     && crate::event::AnyEvent::matching(&filter).next().is_none() =>

@@ -57,7 +57,7 @@ fn security_small_documents_cannot_hold_much_memory() {
         let error = eval(&format!("{function}(hexstr2bin('{nested}'))"), "").unwrap_err();
         assert!(error.contains("a key is an array or a map"), "{error}");
     }
-    let maps = format!("[{}0]", r#"{"":0},"#.repeat(80_000));
+    let maps = format!("[{}0]", r#"{"":0},"#.repeat(180_000));
     assert!(eval("length(json_decode(payload))", &maps).unwrap_err().contains("bytes in memory"));
 }
 
@@ -269,8 +269,20 @@ fn a_crash_at_any_point_loses_no_acknowledged_input_and_closes_no_window_twice()
                 replay(&running, std::mem::take(&mut entries));
                 entries = running.snapshot();
             }
-            count(running.close_recording(*now - 1, &mut entries));
-            count(running.close_recording(*now, &mut entries));
+            count(
+                running
+                    .close_recording(crate::Closing::Due, *now - 1, &mut entries)
+                    .into_iter()
+                    .map(|row| row.map_err(|failed| failed.cause))
+                    .collect(),
+            );
+            count(
+                running
+                    .close_recording(crate::Closing::Due, *now, &mut entries)
+                    .into_iter()
+                    .map(|row| row.map_err(|failed| failed.cause))
+                    .collect(),
+            );
             running.run_recording(&input(no as u64), *now, &mut entries).unwrap();
         }
         count(running.close(NOW + 60_000));
@@ -357,4 +369,28 @@ fn a_megabyte_of_the_smallest_reports_gives_all_its_rows() {
     let input = crate::Map::from_iter([("payload".into(), Value::from(payload))]);
     let rows = query("FOREACH payload DO item.n AS n FROM 't'").run(&input, NOW);
     assert_eq!(rows.unwrap().unwrap().len(), 131_000);
+}
+
+#[test]
+fn a_day_of_numbers_gives_all_its_rows_with_further_fields() {
+    let payload =
+        json!({"vin": "W".repeat(17), "lat": 48.1, "lon": 11.5, "speeds": vec![13.5; 86_400]});
+    let context = json!({"topic": "t", "clientid": "car", "payload": payload.to_string()});
+    let sql = "FOREACH payload.speeds DO clientid, topic, timestamp, payload.vin AS vin, item AS speed, \
+        geo_quadkey(payload.lat, payload.lon, 16) AS tile FROM 't'";
+    assert_eq!(rows(sql, &context).unwrap().as_array().unwrap().len(), 86_400);
+}
+
+#[test]
+fn text_hides_no_extreme_and_other_types_fail() {
+    for speeds in [json!(["n/a", 10, 50]), json!([10, "", "50", "z", 50])] {
+        let query = query(
+            "SELECT min(payload.v) AS low, int(max(payload.v)) AS high FROM 't' GROUP BY tumbling('1s')",
+        );
+        for speed in speeds.as_array().unwrap() {
+            feed(&query, &json!({ "v": speed }), NOW).unwrap();
+        }
+        assert!(feed(&query, &json!({"v": false}), NOW).is_err());
+        assert_eq!(closed(&query, NOW + 2_000), json!([{"low": 10, "high": 50}]));
+    }
 }

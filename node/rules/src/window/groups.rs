@@ -85,15 +85,21 @@ impl Groups {
         Ok(())
     }
 
+    /// Closes all windows as incomplete, and begins anew.
+    pub(super) fn close_all(&mut self, window: &Window, now: u64) -> Vec<(Pane, bool)> {
+        let open = self.close(window, u64::MAX / 2);
+        let closed = now.saturating_sub(window.lateness) / window.step * window.step;
+        *self = Self { closed, since: Some(now), ..Self::default() };
+        open.into_iter().map(|(pane, _)| (pane, true)).collect()
+    }
+
     /// Returns each window that is over at `now` and is not empty, merged into one pane, and whether
     /// it lacks inputs.
     pub(crate) fn close(&mut self, window: &Window, now: u64) -> Vec<(Pane, bool)> {
         let since = *self.since.get_or_insert(now);
         let upto = now.saturating_sub(window.lateness) / window.step * window.step;
         if upto + window.step + SET_BACK_MAX < self.closed {
-            let open = self.close(window, u64::MAX / 2);
-            *self = Self { closed: upto, since: Some(now), ..Self::default() };
-            return open.into_iter().map(|(pane, _)| (pane, true)).collect();
+            return self.close_all(window, now);
         }
         let mut closed = Vec::new();
         for panes in self.panes.values_mut() {

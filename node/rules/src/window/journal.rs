@@ -135,6 +135,18 @@ impl Windows {
         closed
     }
 
+    /// See [`Groups::close_all`].
+    pub(crate) fn close_all(
+        &mut self,
+        window: &Window,
+        now: u64,
+        entries: &mut Vec<Entry>,
+    ) -> Vec<(Pane, bool)> {
+        entries
+            .extend(self.journal.take().map(|spent| Entry::DeletePrefix(key(&[spent.generation]))));
+        self.groups.close_all(window, now)
+    }
+
     pub(crate) fn first_end(&self) -> Option<u64> {
         self.groups.first_end()
     }

@@ -16,7 +16,7 @@ use crate::shard::api::{ConnId, Output};
 use crate::shard::turn::timers::Timer;
 use crate::shard::workers::membership;
 
-/// After this time the node decides alone, as it does behind a cut.
+/// After this time a leaf goes by its own permissions, as it does behind a cut, and an exclusive filter is refused.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// The size of a question. The node decides alone about further filters.
@@ -176,7 +176,8 @@ pub(in crate::shard) fn take_answer(shard: &mut Shard, subject: Subject, answer:
 pub(in crate::shard) fn handle_timeout(shard: &mut Shard, id: ConnId, now: Now) {
     update(shard, id, |consent| {
         if consent.until <= now.mono {
-            consent.open = <_>::default();
+            let [_, exclusive] = std::mem::take(&mut consent.open);
+            consent.denied[Subject::Exclusive as usize].extend(exclusive);
         }
     });
 }

@@ -24,7 +24,7 @@ use crate::shard::Shard;
 use crate::shard::api::{Delivery, HolderView, SessionNo, ShardIndex};
 use crate::shard::offline::preload::Ahead;
 use crate::shard::offline::restored::readable;
-use crate::shard::offline::spill::{MEMORY_PER_KEPT, ROW_BYTES_MIN, RowKeys, Spilled};
+use crate::shard::offline::spill::{ROW_BYTES_MIN, RowKeys, Spilled, kept_max};
 use crate::shard::turn::Effect;
 use crate::shared::NodeShared;
 use crate::spread::Spread;
@@ -405,8 +405,7 @@ impl Shard {
     }
 
     pub(super) fn spill_slot(&mut self, no: SessionNo) {
-        let kept_max =
-            self.shared.memory.bytes_max() / MEMORY_PER_KEPT / u64::from(self.config.count);
+        let kept_max = kept_max(&self.shared) / u64::from(self.config.count);
         if self.parking.slots.held.total() <= kept_max || self.shared.storage.is_refusing() {
             return;
         }

@@ -13,7 +13,15 @@ use crate::shared::NodeShared;
 pub(super) const ROW_BYTES_MIN: usize = 1_024;
 
 /// Bytes of a node's memory for each position that stays there. One takes about four.
-pub(super) const MEMORY_PER_KEPT: u64 = 128;
+const MEMORY_PER_KEPT: u64 = 128;
+
+/// More would save little, however much memory there is.
+const KEPT_MAX: u64 = 2_000_000;
+
+/// How many positions of a node stay in memory.
+pub(super) fn kept_max(shared: &NodeShared) -> u64 {
+    KEPT_MAX.min(shared.memory.bytes_max() / MEMORY_PER_KEPT)
+}
 
 /// The first positions of one summary.
 #[derive(Debug, Default)]

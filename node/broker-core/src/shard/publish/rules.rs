@@ -163,8 +163,8 @@ impl Shard {
         }
     }
 
-    pub(in crate::shard) fn close_windows(&mut self, now: Now) {
-        self.with_run(now, |run| run.close_windows());
+    pub(in crate::shard) fn close_windows(&mut self, closing: verge_rules::Closing, now: Now) {
+        self.with_run(now, |run| run.close_windows(closing));
     }
 
     /// Publishes a message from a bridge. One that is refused is acknowledged, so that it blocks no other.
