@@ -129,14 +129,13 @@ impl DeltaSink {
             };
             if watermarks == Watermarks::Expect && before != stream.after {
                 return Err(TableError::Conflict);
+            } else if before < stream.after && skips {
+                return Ok(Vec::new());
             } else if before < stream.after {
                 tracing::warn!(
                     table = name, origin = %stream.origin, before, after = stream.after,
                     "the table has lost rows that were acknowledged"
                 );
-                if skips {
-                    return Ok(Vec::new());
-                }
             }
             builder.append(stream, if skips { before } else { 0 });
             let last = stream.last.max(before);
@@ -171,10 +170,15 @@ impl TableWriter for DeltaSink {
     }
 
     async fn commit(&mut self, name: &str, group: &[StreamRows]) -> Result<Vec<Mark>, SinkError> {
-        let marks = self.commit_rows(name, (group, Watermarks::Skip)).await?;
-        (marks.len() == group.len())
-            .then_some(marks)
-            .ok_or_else(|| SinkError::WentBack { table: name.to_owned() })
+        // The first time, the table may only be outdated here, by the commits of another process.
+        for _ in 0..2 {
+            let marks = self.commit_rows(name, (group, Watermarks::Skip)).await?;
+            if marks.len() == group.len() {
+                return Ok(marks);
+            }
+            self.tables.close(|table| table == name);
+        }
+        Err(SinkError::WentBack { table: name.to_owned() })
     }
 }
 

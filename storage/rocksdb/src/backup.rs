@@ -52,9 +52,6 @@ pub fn renew(dir: &Path, node: &NodeId, boots: Incarnation, log_id: u64) -> Resu
     if found.as_deref() != Some(node.as_str().as_bytes()) {
         return Err(damaged("it belongs to a different node than its manifest names"));
     }
-    // Clients have released these QoS 2 packet ids since, and use them for new messages.
-    db.delete_range_cf(family(&db, Family::Received), &[][..], &[u8::MAX; 16])
-        .map_err(|error| error::disk(&error))?;
     set_identity(&db, boots, log_id)
 }
 

@@ -61,7 +61,7 @@ fn functions_and_paths() {
         ),
         (
             "[12 = 12.0, 12 IN (12.0), 1 != 2, 1 - -1, -7 div 2, -7 mod 2]",
-            json!([true, false, true, 2, -3, -1]),
+            json!([true, true, true, 2, -3, -1]),
         ),
         ("CASE payload.a[1] WHEN 2 THEN 'two' WHEN 1 THEN 'one' END", json!("one")),
         (

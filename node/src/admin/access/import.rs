@@ -92,6 +92,11 @@ fn csv_rows(text: &str) -> Result<Vec<Row>, String> {
     // Otherwise a blank may be part of a password.
     let is_spaced = names.iter().any(|name| name.starts_with(' '));
     let names: Vec<String> = names.iter().map(|name| name.trim().to_lowercase()).collect();
+    let is_repeated =
+        |(at, name): &(usize, &String)| !name.is_empty() && names[..*at].contains(name);
+    if let Some((_, name)) = names.iter().enumerate().find(is_repeated) {
+        return Err(format!("the header names {name:?} twice"));
+    }
     let mut rows = Vec::new();
     for record in reader.records() {
         let record = record.map_err(|error| error.to_string())?;
@@ -129,7 +134,7 @@ fn change(
     };
     let roles = match (text("roles"), row.get("roles")) {
         (Some(roles), _) if !roles.trim_start().starts_with('[') => {
-            roles.split([',', ' ']).filter(|it| !it.is_empty()).map(Into::into).collect()
+            roles.split([',', ';', ' ']).filter(|it| !it.is_empty()).map(Into::into).collect()
         }
         (Some(list), _) => serde_json::from_str(&list).map_err(|_| NO_ROLES)?,
         (None, Some(list @ (Value::Array(_) | Value::Object(_)))) => {
@@ -165,6 +170,8 @@ mod tests {
         };
         let spaced = user("user_id, password, is_superuser\nu, secret, 1");
         assert!(spaced.is_superuser && spaced.password.unwrap().verify(b"secret"));
+        assert_eq!(user("user_id,password,roles\nu,p,a;b").roles.len(), 2);
+        assert!(imported("user_id,password,password\nu,p,q").unwrap_err().contains("twice"));
         assert!(user("user_id,password\nu, secret").password.unwrap().verify(b" secret"));
         assert!(
             imported("user_id,password,role\nu,p,a")

@@ -242,6 +242,8 @@ async fn rows_are_not_committed_to_a_table_that_was_deleted() {
     let mut sink = lake.sink();
     commit(&mut sink, &[rows("a", 1, 0, 1..=2)]).await;
     std::fs::remove_dir_all(lake.dir.path().join("messages")).unwrap();
-    commit(&mut sink, &[rows("a", 1, 2, 3..=4)]).await;
-    assert_eq!(lake.seqs().await, ["a/1: 3 4"], "a new table holds them");
+    let refused = sink.commit("messages", &[rows("a", 1, 2, 3..=4)]).await;
+    assert!(matches!(refused, Err(SinkError::WentBack { .. })));
+    commit(&mut sink, &[rows("a", 1, 0, 1..=4)]).await;
+    assert_eq!(lake.seqs().await, ["a/1: 1 2 3 4"], "a new table holds what its node sends again");
 }

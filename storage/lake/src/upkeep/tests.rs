@@ -248,7 +248,8 @@ async fn vacuum_keeps_the_files_of_a_lost_log() {
         File::options().write(true).open(path).unwrap().set_modified(earlier).unwrap();
     }
     fs::remove_dir_all(kept.path("messages/_delta_log")).unwrap();
-    kept.trickle(4..=4).await;
+    kept.sink.tables().close(|_| true);
+    commit(&mut kept.sink, &[rows("a", 1, 0, 4..=4)]).await;
     kept.finish(DEFAULTS, minutes_ahead(70)).await;
     assert_eq!(kept.counts().await, "1,1");
     assert_eq!(files.iter().filter(|path| path.exists()).count(), 3);

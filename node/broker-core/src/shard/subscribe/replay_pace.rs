@@ -113,7 +113,9 @@ impl Waiting {
     fn current(self, shard: &Shard, now: Now) -> Option<Delivery> {
         let Self { session, seq, tag, subscription_ids, share, topic, id, record } = self;
         let kept = || shard.shared.retained.get(topic.as_str())?.message;
-        let message = record.or_else(kept).filter(|message| !message.is_expired(now.wall))?;
+        let message = record
+            .or_else(kept)
+            .filter(|message| !shard.shared.own_clock.is_expired(message, now))?;
         let qos = QoS::AtMostOnce;
         if message.id != id
             && share.is_none()

@@ -486,6 +486,15 @@ impl Bed {
                     self.mail.push_back((to, mail));
                     continue;
                 }
+                // As a node without an arbiter answers.
+                ShardAction::Hub(crate::mail::ToHub::Exclusive(request)) => {
+                    let crate::hub::exclusive::Request { ticket, client, filters } = *request;
+                    let are_served = vec![true; filters.len()];
+                    let answer = crate::leases::frame::Answer { ticket, client, are_served };
+                    let to = ShardIndex(u16::try_from(index).unwrap());
+                    self.mail.push_back((to, ToShard::Exclusive(Box::new(answer))));
+                    continue;
+                }
                 // The bed has no work queues.
                 ShardAction::Hub(_) => continue,
             };
