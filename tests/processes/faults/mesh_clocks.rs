@@ -189,8 +189,10 @@ fn a_unit_that_boots_with_its_clock_ahead_expires_nothing_by_it() {
 fn a_unit_that_boots_days_ahead_expires_nothing_of_any_kind() {
     let site = Site::new();
     let issuers = ["settings.issuers=region"];
-    let mut region = site.mesh_node("region", "regional", &[]).with(issuers).started();
-    let (rsu, faults) = Faults::of(&site, site.mesh_node("rsu", "rsu", &[&region]).with(issuers));
+    // A development node would issue its certificate by the wrong clock.
+    let country = Country::new(&site, 2, []);
+    let mut region = country.node(0).with(issuers).started();
+    let (rsu, faults) = Faults::of(&site, country.node(1).with(issuers));
     let mut rsu = rsu.started();
     linked(&[&region, &rsu]);
     let (mut office, mut car) = (client("office", &region), client("car", &rsu));
