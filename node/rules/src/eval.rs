@@ -190,6 +190,7 @@ impl<'a> Evaluation<'a> {
                     message: scope.row.map(|_| scope.input),
                     now: self.now,
                     budget: self.budget.into(),
+                    read: 0.into(),
                 };
                 let value = (function.run)(&call).map_err(|it| format!("{}: {it}", function.name));
                 self.budget = call.budget.get();

@@ -69,6 +69,12 @@ impl Query {
         self.statement.filters.iter().filter_map(|filter| filter.strip_prefix(BRIDGES))
     }
 
+    /// Whether FROM selects nothing else.
+    #[must_use]
+    pub fn takes_only_bridges(&self) -> bool {
+        self.bridges().count() == self.statement.filters.len()
+    }
+
     /// The events that FROM selects.
     pub fn events(&self) -> impl Iterator<Item = Event> {
         self.statement.filters.iter().flat_map(|filter| Event::matching(filter))
@@ -206,14 +212,20 @@ fn for_each<'a>(
     input: &dyn Input,
     run: &mut Evaluation<'a>,
 ) -> Result<Vec<Map>> {
-    let parsed = array.as_json();
+    let array = match array {
+        Value::Str(text) if !text.is_empty() => {
+            &crate::codec::from_json(text).map_err(|cause| format!("FOREACH: {cause}"))?
+        }
+        Value::Str(_) => &Value::Null,
+        other => other,
+    };
+    let elements = match array {
+        Value::Undefined | Value::Null => &[],
+        other => other.array().map_err(|cause| format!("FOREACH: {cause}"))?,
+    };
     let (mut rows, mut item) = (Vec::new(), Map::new());
     run.partial = &each.partial;
-    let array = parsed.as_ref().unwrap_or(array);
-    if let Value::Map(_) = array {
-        return Err("FOREACH takes an array, and has got an object".to_owned());
-    }
-    for element in array.array().unwrap_or_default() {
+    for element in elements {
         run.allow_for(element)?;
         item.insert(each.item.clone(), element.clone());
         let (input, mut row) = (Over(&item, input, &[]), Map::new());

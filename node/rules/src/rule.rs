@@ -132,7 +132,7 @@ pub struct ClosedWindow {
 #[derive(Debug)]
 pub struct Rule {
     spec: RuleSpec,
-    query: Query,
+    query: Arc<Query>,
     actions: Vec<Action>,
     counts: [AtomicU64; Count::ALL.len()],
     /// Its time in milliseconds since 1970, and its text.
@@ -156,6 +156,7 @@ impl Rule {
             return Err(format!("actions: more than {ACTIONS_MAX}"));
         }
         let query = Query::compile(&spec.sql, schemas).map_err(|cause| format!("sql: {cause}"))?;
+        let query = Arc::new(query);
         let actions = spec.actions.iter().enumerate().map(|(index, action)| {
             Action::compile(action, &query).map_err(|cause| format!("actions[{index}].{cause}"))
         });
@@ -168,6 +169,17 @@ impl Rule {
             last_error: Mutex::default(),
             letters: Mutex::default(),
         })
+    }
+
+    /// Continues the open windows of the rule that it replaces, if that has the same statement.
+    #[must_use]
+    pub fn following(self, earlier: &RuleSet) -> Self {
+        let is_same =
+            |rule: &&Arc<Self>| rule.spec.id == self.spec.id && rule.spec.sql == self.spec.sql;
+        match earlier.rules.iter().find(is_same) {
+            Some(rule) => Self { query: Arc::clone(&rule.query), ..self },
+            None => self,
+        }
     }
 
     /// What it was compiled from.
@@ -325,6 +337,8 @@ impl Input for WithMetadata<'_> {
 #[derive(Debug, Clone, Default)]
 pub struct RuleSet {
     rules: Vec<Arc<Rule>>,
+    /// Rules that run no more, and may have open windows.
+    ended: Vec<Arc<Rule>>,
     /// For each rule, the [bits](crate::Event::bit) of its events.
     events: Vec<u32>,
     streams: BTreeMap<u16, Destination>,
@@ -346,6 +360,24 @@ impl RuleSet {
         self.events.push(rule.query.all_events().fold(0, |bits, event| bits | event.bit()));
         self.rules.push(rule);
         Ok(())
+    }
+
+    /// Takes over the open windows of an earlier set that no rule of this one continues.
+    pub fn end(&mut self, earlier: &Self) {
+        for rule in earlier.ended.iter().chain(&earlier.rules) {
+            let is_continued = self.rules.iter().any(|new| Arc::ptr_eq(&new.query, &rule.query));
+            if !is_continued && rule.query.open_since().is_some() {
+                // Its rows are stored also if their stream is not reserved.
+                let _ = self.reserve(rule.destinations());
+                self.ended.push(Arc::clone(rule));
+            }
+        }
+    }
+
+    /// Each rule whose windows close, and which of them do.
+    pub fn closing(&self, closing: Closing) -> impl Iterator<Item = (&Rule, Closing)> {
+        let ended = self.ended.iter().map(|rule| (&**rule, Closing::All));
+        ended.chain(self.rules.iter().map(move |rule| (&**rule, closing)))
     }
 
     /// Reserves the outbox streams of some destinations.

@@ -160,6 +160,9 @@ impl Window {
                 (Aggregate::OfLastInput, value) => Ok(Summary(1, value)),
                 (_, Value::Undefined | Value::Null) => Ok(Summary::default()),
                 (Aggregate::Count, _) => Ok(Summary(1, Value::Undefined)),
+                (Aggregate::Sum | Aggregate::Avg, Value::Str(text)) => {
+                    Value::number_of(&text).map(|number| Summary(1, number))
+                }
                 (Aggregate::Sum | Aggregate::Avg, value) => {
                     value.float().map(|_| Summary(1, value))
                 }

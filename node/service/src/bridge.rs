@@ -12,6 +12,7 @@
 //! | `repeats` | a source's last commands, for its next node |
 
 mod exchange;
+mod fence;
 mod link;
 mod lock;
 mod mapping;
@@ -32,6 +33,7 @@ use verge_rules::{Destination, Value};
 use verge_runtime::files::Secret;
 
 pub use self::exchange::{Exchange, Incoming, Receipt, Report};
+pub use self::lock::Fitness;
 use self::mapping::Mapping;
 pub use self::mapping::MappingError;
 use self::protocol::Message;

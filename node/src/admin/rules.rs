@@ -156,9 +156,10 @@ impl RuleAnswer {
                     .map(|sum| (name.to_owned(), sum.into())),
             );
         }
-        self.last_error = self.last_error.take().or(other.last_error);
-        if self.state == "off" {
-            self.state = other.state;
+        if other.state == "invalid" && self.state != "invalid" || self.state == "off" {
+            (self.state, self.last_error) = (other.state, other.last_error);
+        } else {
+            self.last_error = self.last_error.take().or(other.last_error);
         }
     }
 }

@@ -5,14 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use verge_broker_core::rules::{Custody, Ingress};
 use verge_broker_core::shard::api::Mail;
 use verge_broker_core::shared::NodeShared;
 use verge_model::internal::RULE_PRINCIPAL;
 use verge_mqtt_proto::TopicName;
+use verge_rules::Rule;
 use verge_rules::delivery::Reading;
-use verge_service::bridge::{Bridge, Exchange, Incoming, Receipt, Report, Sharing, StoredSession};
+use verge_service::bridge::{
+    Bridge, Exchange, Fitness, Incoming, Receipt, Report, Sharing, StoredSession,
+};
 use verge_storage::key::{KeyBuf, KeyRange};
 use verge_storage::{Batch, Family, Op};
 
@@ -36,12 +40,20 @@ pub(super) struct NodeBridge {
     shared: Arc<NodeShared>,
     /// One for each filter.
     local_topics: Vec<TopicName>,
+    missing: Mutex<Option<Missing>>,
     pub(super) standby: AtomicU64,
     pub(super) connected: AtomicU64,
     pub(super) sent: AtomicU64,
     pub(super) expired: AtomicU64,
     pub(super) received: AtomicU64,
     pub(super) skipped: AtomicU64,
+}
+
+/// A rule that selects the bridge, and runs only at other nodes.
+struct Missing {
+    id: String,
+    /// Else it is for another region, whose nodes may have a broker of their own.
+    is_of_another_role: bool,
 }
 
 /// A message that is not acknowledged, its size, and whether this node has taken it.
@@ -52,6 +64,7 @@ impl NodeBridge {
         let (standby, connected, sent, expired, received, skipped) = <_>::default();
         Self {
             local_topics: bridge.local_topics(),
+            missing: Mutex::default(),
             bridge: Arc::new(bridge),
             shared,
             standby,
@@ -71,8 +84,8 @@ impl NodeBridge {
         let stored = self.stored_sessions(&outbox).await;
         let stored = stored.map_err(|cause| stream.note_failure(cause)).unwrap_or_default();
         let (mut exchange, this) = (Exchange::of_node(Arc::clone(&self.bridge)), Arc::clone(&self));
-        let declines = move || this.lack_of_grant();
-        let mut sharing = Sharing::new(Arc::clone(&self.bridge), stored, declines, &mut exchange);
+        let fitness = move || this.fitness();
+        let mut sharing = Sharing::new(Arc::clone(&self.bridge), stored, fitness, &mut exchange);
         let (mut rows, mut may_have_rows) = (BTreeMap::<u64, Bytes>::new(), true);
         let mut looks = verge_runtime::idle::Pace::new(POLL_EVERY);
         let (mut arriving, mut arriving_bytes) = (VecDeque::<Arriving>::new(), 0);
@@ -198,10 +211,42 @@ impl NodeBridge {
         Some(format!("this node's grant lacks --publish for its messages, such as {topic}"))
     }
 
+    fn fitness(&self) -> Fitness {
+        match self.lack_of_grant() {
+            Some(cause) => Fitness::Unable(cause),
+            None if self.missing.lock().is_some() => Fitness::Substitute,
+            None => Fitness::Preferred,
+        }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.bridge.destination().text().split_once(':').map_or("", |(_, name)| name)
+    }
+
+    /// Takes the rules that run only at other nodes, and this node's role.
+    pub(super) fn note_missing<'a>(&self, rules: impl Iterator<Item = &'a Rule>, role: &str) {
+        let rules = rules.filter(|rule| rule.query().bridges().any(|name| name == self.name()));
+        let missing = rules.map(Rule::spec).map(|spec| Missing {
+            id: spec.id.clone(),
+            is_of_another_role: !spec.roles.is_empty() && !spec.roles.iter().any(|own| own == role),
+        });
+        *self.missing.lock() = missing.max_by_key(|missing| missing.is_of_another_role);
+    }
+
     /// A shared session waits for a node with the grant, and reports that itself.
     pub(super) fn warning(&self) -> Option<String> {
-        let cause = self.lack_of_grant().filter(|_| self.bridge.shared_client_id().is_none())?;
-        Some(format!("{}: {cause}", self.bridge.destination()))
+        let to = self.bridge.destination();
+        if self.bridge.shared_client_id().is_none() {
+            return Some(format!("{to}: {}", self.lack_of_grant()?));
+        }
+        let receives =
+            self.connected.load(Ordering::Relaxed) > self.standby.load(Ordering::Relaxed);
+        let missing = self.missing.lock();
+        let Missing { id, .. } =
+            missing.as_ref().filter(|rule| receives && rule.is_of_another_role)?;
+        Some(format!(
+            "{to}: rule {id} misses its messages, because only this node can receive them now"
+        ))
     }
 
     /// The sessions that this node has used. Notes the present filters before they are subscribed to.

@@ -150,7 +150,7 @@ impl Rules {
         &self.catalog
     }
 
-    /// Replaces the configured rules. One that has not changed keeps its counts and windows.
+    /// Replaces the configured rules. One that has not changed keeps its counts.
     pub fn configure(&self, specs: &[RuleSpec]) {
         let mut entries = self.entries.lock();
         let of = |spec: &RuleSpec| {
@@ -328,8 +328,30 @@ impl Rules {
             Some(format!("rule {}: {}", rule.spec().id, rule.query().doubts().first()?))
         };
         let doubts = Vec::from_iter(self.running.borrow().rules().iter().filter_map(doubt));
-        let ungranted = self.bridges.iter().filter_map(|bridge| bridge.warning());
-        failed.chain(doubts).chain(ungranted).chain(self.destination_warnings())
+        let bridges = self.bridges.iter().filter_map(|bridge| bridge.warning());
+        failed.chain(self.invalid()).chain(doubts).chain(bridges).chain(self.destination_warnings())
+    }
+
+    /// A line for each rule that is meant for this node, and misses its inputs.
+    fn invalid(&self) -> Vec<String> {
+        let entries = self.entries.lock();
+        let line = |entry: &Entry| {
+            let cause = match &entry.rule {
+                Ok(rule) => {
+                    let query = rule.query();
+                    let is_here = |name| self.bridges.iter().any(|bridge| bridge.name() == name);
+                    let has_inputs = !query.takes_only_bridges() || query.bridges().any(is_here);
+                    entry.conflict.as_ref().filter(|_| has_inputs)?
+                }
+                Err(cause) => entries
+                    .specs
+                    .get(&entry.id)
+                    .is_none_or(|spec| self.applies(spec))
+                    .then_some(cause)?,
+            };
+            Some(format!("rule {} does not run at this node: {cause}", entry.id))
+        };
+        entries.configured.iter().chain(entries.replicated.values()).filter_map(line).collect()
     }
 
     /// The cloud tier reports on sinks.
@@ -354,7 +376,8 @@ impl Rules {
         let kept = earlier.and_then(|entry| entry.rule.as_ref().ok());
         let rule = spec.and_then(|spec| match kept.filter(|rule| *rule.spec() == spec) {
             Some(rule) => Ok(Arc::clone(rule)),
-            None => Rule::compile(spec, self.catalog.schemas()).map(Arc::new),
+            None => Rule::compile(spec, self.catalog.schemas())
+                .map(|rule| Arc::new(rule.following(&self.running.borrow()))),
         });
         if let Err(cause) = &rule {
             tracing::error!(rule = id, cause, "a rule does not run at this node");
@@ -380,6 +403,11 @@ impl Rules {
                 tracing::error!(%sink, cause, "a function's sink has no outbox stream of its own");
             }
         }
+        set.end(&self.running.borrow());
+        let known = configured.iter().chain(replicated.values());
+        let elsewhere = known.filter_map(|entry| entry.rule.as_deref().ok());
+        let elsewhere = elsewhere.filter(|rule| rule.spec().enable && !self.applies(rule.spec()));
+        self.bridges.iter().for_each(|bridge| bridge.note_missing(elsewhere.clone(), self.node.1));
         Engine::replace(&self.shared, &self.node.0, set.clone(), self.catalog.validations());
         self.running.send_replace(set);
     }

@@ -188,6 +188,38 @@ fn nodes_that_bridge_one_broker_bring_a_message_once_and_a_cabinet_keeps_its_own
 }
 
 #[test]
+fn a_node_that_was_stalled_publishes_nothing_that_another_has_received() {
+    let (site, far) = (Site::new(), ports::free());
+    let _far = mosquitto(&site, far, "");
+    let mut there = client(far, "there");
+    let stalled = configured(&site, site.mesh_node("a", "rsu", &[]), &city(far, "x")).started();
+    until("it receives", || receives(&stalled));
+    let other =
+        configured(&site, site.mesh_node("b", "rsu", &[&stalled]), &city(far, "x")).started();
+    linked(&[&stalled, &other]);
+    let mut car = subscriber(&other, "car", "road/#");
+    stalled.signal("STOP");
+    tell(&mut there, &["open"]);
+    assert_eq!(car.next().text(), "open");
+    stalled.signal("CONT");
+    until("it stands by", || stalled.metric("verge_bridge_standby", "bridge:b") == 1);
+    assert_eq!(stalled.metric("verge_bridge_messages_total", "received"), 0);
+}
+
+#[test]
+fn a_node_that_runs_the_rules_of_a_bridge_takes_it_from_one_that_does_not() {
+    let (site, far) = (Site::new(), ports::free());
+    let _far = mosquitto(&site, far, "");
+    let incoming = rule("in", "SELECT topic FROM '$bridges/mqtt:b'", &republish("seen"));
+    let toml = format!("{}{incoming}roles = ['regional']\n", city(far, "x"));
+    let unit = configured(&site, site.mesh_node("unit", "rsu", &[]), &toml).started();
+    let warns = || unit.answer("/readyz").1.contains("rule in misses its messages");
+    until("the unit receives, and warns", warns);
+    let region = configured(&site, site.mesh_node("region", "regional", &[&unit]), &toml).started();
+    until("the regional node receives", || receives(&region) && !warns());
+}
+
+#[test]
 fn a_bridge_empties_its_old_session_before_it_uses_another() {
     let (site, far) = (Site::new(), ports::free());
     let _far = mosquitto(&site, far, "");

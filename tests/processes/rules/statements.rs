@@ -240,6 +240,40 @@ fn a_drain_closes_windows_and_one_that_fails_leaves_a_dead_letter() {
 }
 
 #[test]
+fn a_changed_rule_continues_its_windows_or_closes_them() {
+    let site = Site::new();
+    let node = site.node("n").started();
+    let set = |name: &str, to: &str, flag: &str| {
+        let sql = format!(
+            "SELECT sum(payload.n) AS {name} FROM 't' GROUP BY tumbling('24h') WITH (time = payload.at, lateness = '1h')"
+        );
+        let action = json!({"type": "republish", "topic": to, "payload": "${.}"});
+        node.ctl(["rules", "set", "r", "--sql", &sql, "--action", &action.to_string(), flag]);
+    };
+    let (mut reader, mut car) = (subscriber(&node, "reader", "out"), connected(&node, "car"));
+    let at = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1_000;
+    for (name, to, n) in
+        [("a", "other", json!(1)), ("a", "out", json!("2")), ("b", "out", json!(4))]
+    {
+        set(name, to, "--description=runs");
+        send(&mut car, "t", &json!({"n": n, "at": at}));
+    }
+    set("b", "out", "--disable");
+    assert_eq!([next_row(&mut reader), next_row(&mut reader)], [json!({"a": 3}), json!({"b": 4})]);
+}
+
+#[test]
+fn a_rule_that_cannot_run_at_a_node_raises_an_alarm_there() {
+    let site = Site::new();
+    let node = site.node("n").started();
+    let actions = json!([{"type": "webhook", "name": "hook"}]);
+    node.post("/api/v1/rules", &json!({"id": "idle", "sql": "SELECT * FROM '$bridges/mqtt:b'"}));
+    node.post("/api/v1/rules", &json!({"id": "r", "sql": "SELECT * FROM 't'", "actions": actions}));
+    until("it warns", || node.answer("/readyz").1.contains("rule r does not run at this node"));
+    assert!(!node.answer("/readyz").1.contains("idle"));
+}
+
+#[test]
 fn a_window_survives_an_orderly_restart() {
     let site = Site::new();
     let sql = "SELECT count(*) AS n FROM 't' \

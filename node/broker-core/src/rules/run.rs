@@ -252,7 +252,7 @@ impl<'a> Run<'a> {
 
     /// Runs the actions of the windows that have ended.
     pub(crate) fn close_windows(&mut self, closing: Closing) {
-        for rule in self.active.rules.rules() {
+        for (rule, closing) in self.active.rules.closing(closing) {
             self.rows.reach_ms =
                 rule.query().open_since().map_or(0, |since| self.now.wall.0.saturating_sub(since));
             let mut entries = Vec::new();

@@ -8,6 +8,16 @@ use crate::operators::compare;
 use crate::value::Value::{self, Array, Bool, Float, Int, Null, Str, Undefined};
 use crate::value::decimals;
 
+pub(crate) const BETWEEN: Function = f("between", 3..=3, |a| {
+    let is_ordered = |low, high| compare(low, high).map(|order| order.is_some_and(Ordering::is_le));
+    Ok(Bool(is_ordered(&a[1], &a[0])? && is_ordered(&a[0], &a[2])?))
+});
+
+pub(crate) const OUTSIDE: Function = f("NOT BETWEEN", 3..=3, |a| {
+    let is_less = |low, high| compare(low, high).map(|order| order.is_some_and(Ordering::is_lt));
+    Ok(Bool(is_less(&a[0], &a[1])? || is_less(&a[2], &a[0])?))
+});
+
 pub(super) const TABLE: &[Function] = &[
     f("null", 0..=0, |_| Ok(Undefined)),
     f("is_null", 1..=1, |a| Ok(Bool(a[0] == Undefined))),
@@ -22,10 +32,7 @@ pub(super) const TABLE: &[Function] = &[
     f("is_map", 1..=1, |a| Ok(Bool(matches!(a[0], Value::Map(_))))),
     f("is_array", 1..=1, |a| Ok(Bool(matches!(a[0], Array(_))))),
     f("is_empty", 1..=1, |a| is_empty(&a[0]).map(Bool)),
-    f("between", 3..=3, |a| {
-        let is_ordered = |low, high| compare(low, high).map(|it| it.is_some_and(Ordering::is_le));
-        Ok(Bool(is_ordered(&a[1], &a[0])? && is_ordered(&a[0], &a[2])?))
-    }),
+    BETWEEN,
     f("coalesce", 1..=64, |a| first(a, |it| *it != Undefined)),
     f("coalesce_ne", 1..=64, |a| first(a, |it| *it != Undefined && *it != "".into())),
     f("str", 1..=1, |a| Ok(a[0].text().into())),
@@ -80,6 +87,6 @@ fn is_empty(value: &Value) -> Result<bool> {
 
 /// The first of the arguments, or of the one array, that is wanted.
 fn first(call: &Call<'_>, is_wanted: fn(&Value) -> bool) -> Result<Value> {
-    let values = if call.len() == 1 { call[0].array()? } else { call.arguments };
+    let values = if call.len() == 1 { call[0].array()? } else { call.all() };
     Ok(values.iter().find(|value| is_wanted(value)).cloned().unwrap_or_default())
 }

@@ -53,7 +53,7 @@ pub(super) const TABLE: &[Function] = &[
     f("md5", 1..=1, |a| hash("md5", a[0].bytes()?)),
     f("sha", 1..=1, |a| hash("sha", a[0].bytes()?)),
     f("sha256", 1..=1, |a| hash("sha256", a[0].bytes()?)),
-    f("hash", 2..=2, |a| hash(a[0].str()?, a[1].bytes()?)),
+    f("hash", 2..=2, hash),
     f("gzip", 1..=1, |a| drained(a, GzEncoder::new(input(a)?, LEVEL))),
     f("zip", 1..=1, |a| drained(a, DeflateEncoder::new(input(a)?, LEVEL))),
     f("zip_compress", 1..=1, |a| drained(a, ZlibEncoder::new(input(a)?, LEVEL))),
@@ -110,14 +110,15 @@ fn prefix<'a>(call: &'a Call<'_>) -> Result<&'a str> {
     call.get(1).map_or(Ok(""), Value::str)
 }
 
-fn hash(algorithm: &str, bytes: &[u8]) -> Result<Value> {
-    Ok(Value::from(match algorithm {
-        "md5" => hex::encode(md5::Md5::digest(bytes)),
-        "sha" | "sha1" => hex::encode(sha1::Sha1::digest(bytes)),
-        "sha224" => hex::encode(sha2::Sha224::digest(bytes)),
-        "sha256" => hex::encode(sha2::Sha256::digest(bytes)),
-        "sha384" => hex::encode(sha2::Sha384::digest(bytes)),
-        "sha512" => hex::encode(sha2::Sha512::digest(bytes)),
+fn hash(call: &Call<'_>) -> Result<Value> {
+    let bytes = || call[1].bytes();
+    Ok(Value::from(match call[0].str()? {
+        "md5" => hex::encode(md5::Md5::digest(bytes()?)),
+        "sha" | "sha1" => hex::encode(sha1::Sha1::digest(bytes()?)),
+        "sha224" => hex::encode(sha2::Sha224::digest(bytes()?)),
+        "sha256" => hex::encode(sha2::Sha256::digest(bytes()?)),
+        "sha384" => hex::encode(sha2::Sha384::digest(bytes()?)),
+        "sha512" => hex::encode(sha2::Sha512::digest(bytes()?)),
         _ => return Err("expected md5, sha, sha224, sha256, sha384 or sha512".to_owned()),
     }))
 }

@@ -19,6 +19,7 @@ use std::ops::{Index, RangeInclusive};
 
 use verge_model::feature::MissingFeature;
 
+pub(crate) use self::convert::{BETWEEN, OUTSIDE};
 use crate::Result;
 use crate::ast::Expr;
 use crate::eval::{HELD_PER_WORK, Input};
@@ -70,6 +71,8 @@ pub(crate) struct Call<'a> {
     /// Milliseconds since 1970.
     pub(crate) now: u64,
     pub(crate) budget: Cell<usize>,
+    /// A bit for each argument that was read.
+    pub(crate) read: Cell<u64>,
 }
 
 const fn function(
@@ -113,6 +116,31 @@ impl Function {
         message::TABLE.iter().any(|it| it.name == self.name)
     }
 
+    /// Why it fails, if it does so before it reads an argument that is not constant.
+    pub(crate) fn failure_for(
+        &self,
+        constants: &[Option<Value>],
+        budget: &mut usize,
+    ) -> Option<String> {
+        let arguments =
+            Vec::from_iter(constants.iter().map(|value| value.clone().unwrap_or_default()));
+        let (budget_before, read) = (Cell::new(*budget), Cell::new(0));
+        let call = Call {
+            arguments: &arguments,
+            prepared: None,
+            message: None,
+            now: 0,
+            budget: budget_before,
+            read,
+        };
+        let outcome =
+            (self.prepare.is_none() && !self.is_of_message()).then(|| (self.run)(&call))?;
+        *budget = call.budget.get();
+        let mut read = (0..constants.len()).filter(|place| call.read.get() >> place & 1 == 1);
+        let cause = outcome.err().filter(|_| read.all(|place| constants[place].is_some()))?;
+        Some(format!("{}: {cause}", self.name))
+    }
+
     const fn prepared_by(self, prepare: Prepare) -> Self {
         Self { prepare: Some(prepare), ..self }
     }
@@ -124,7 +152,12 @@ impl Call<'_> {
     }
 
     fn get(&self, place: usize) -> Option<&Value> {
-        self.arguments.get(place)
+        (place < self.len()).then(|| &self[place])
+    }
+
+    fn all(&self) -> &[Value] {
+        self.read.set(u64::MAX);
+        self.arguments
     }
 
     /// An optional argument that is one of `words`. The first is the default.
@@ -157,6 +190,7 @@ impl Index<usize> for Call<'_> {
     type Output = Value;
 
     fn index(&self, place: usize) -> &Value {
+        self.read.update(|read| read | 1 << place);
         &self.arguments[place]
     }
 }

@@ -24,7 +24,7 @@ pub(super) const TABLE: &[Function] = &[
         Ok(a[0].str()?.chars().skip(a[1].count()?).take(count).collect::<String>().into())
     }),
     f("concat", 1..=64, |a| {
-        joined(a, if a.len() == 1 { a[0].array()? } else { a.arguments }, b"", Value::text)
+        joined(a, if a.len() == 1 { a[0].array()? } else { a.all() }, b"", Value::text)
     }),
     f("join_to_string", 1..=2, |a| match a.get(1) {
         Some(list) => joined(a, list.array()?, a[0].bytes()?, Value::text),
@@ -56,7 +56,7 @@ pub(super) const TABLE: &[Function] = &[
     f("unescape", 1..=1, |a| {
         unescape(a[0].str()?).map(Value::from).ok_or("an escape is invalid".into())
     }),
-    f("sprintf", 1..=64, |a| sprintf(a, &a.arguments[1..])),
+    f("sprintf", 1..=64, |a| sprintf(a, &a.all()[1..])),
     f("sprintf_s", 2..=2, |a| sprintf(a, a[1].array()?)),
 ];
 

@@ -12,27 +12,27 @@ const OUT_OF_RANGE: &str = "the time is out of range";
 pub(super) const TABLE: &[Function] = &[
     f("now_timestamp", 0..=1, |a| Ok(Value::Int(now(a) / unit(a, 0)?))),
     f("now_rfc3339", 0..=1, |a| rfc3339(now(a), unit(a, 0)?)),
-    f("unix_ts_to_rfc3339", 1..=2, |a| rfc3339(nanos(&a[0], unit(a, 1)?)?, unit(a, 1)?)),
+    f("unix_ts_to_rfc3339", 1..=2, |a| rfc3339(nanos(unit(a, 1)?, &a[0])?, unit(a, 1)?)),
     f("rfc3339_to_unix_ts", 1..=2, |a| {
+        let unit = unit(a, 1)?;
         let time = OffsetDateTime::parse(a[0].str()?, &Rfc3339).map_err(|it| it.to_string())?;
-        Ok(Value::Int(time.unix_timestamp_nanos().div_euclid(unit(a, 1)?)))
+        Ok(Value::Int(time.unix_timestamp_nanos().div_euclid(unit)))
     }),
     f("format_date", 3..=4, |a| {
-        let nanos = a.get(3).map_or(Ok(now(a)), |time| nanos(time, unit(a, 0)?))?;
-        format(nanos, offset(&a[1])?, a[2].str()?).map(Value::from)
+        let offset = offset(&a[1])?;
+        let nanos = if a.len() == 4 { nanos(unit(a, 0)?, &a[3])? } else { now(a) };
+        format(nanos, offset, a[2].str()?).map(Value::from)
     }),
     f("date_to_unix_ts", 3..=4, |a| {
-        let offset = if a.len() == 4 { offset(&a[1])? } else { 0 };
+        let (unit, offset) = (unit(a, 0)?, if a.len() == 4 { offset(&a[1])? } else { 0 });
         let nanos = parse(a[a.len() - 1].str()?, a[a.len() - 2].str()?, offset);
-        Ok(Value::Int(
-            nanos.ok_or("the text is not a date in this format")?.div_euclid(unit(a, 0)?),
-        ))
+        Ok(Value::Int(nanos.ok_or("the text is not a date in this format")?.div_euclid(unit)))
     }),
     f("timezone_to_offset_seconds", 1..=1, |a| Ok(Value::Int(offset(&a[0])?.into()))),
     f("timezone_to_second", 1..=1, |a| Ok(Value::Int(offset(&a[0])?.into()))),
     f("mongo_date", 0..=2, |a| {
         let unit = if a.len() == 2 { unit(a, 1)? } else { 1_000_000 };
-        let nanos = a.get(0).map_or(Ok(now(a)), |time| nanos(time, unit))?;
+        let nanos = a.get(0).map_or(Ok(now(a)), |time| nanos(unit, time))?;
         format(nanos, 0, "ISODate(%Y-%m-%dT%H:%M:%S.%3NZ)").map(Value::from)
     }),
 ];
@@ -51,7 +51,7 @@ fn now(call: &Call<'_>) -> i128 {
     i128::from(call.now) * 1_000_000
 }
 
-fn nanos(time: &Value, unit: i128) -> Result<i128> {
+fn nanos(unit: i128, time: &Value) -> Result<i128> {
     time.int()?.checked_mul(unit).ok_or(OUT_OF_RANGE.into())
 }
 

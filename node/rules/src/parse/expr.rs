@@ -118,26 +118,12 @@ impl Parser<'_> {
                 _ => None,
             };
             let is_name = !["(", ".", "["].iter().any(|next| self.tokens.is_nth(1, next));
-            match self.tokens.peek().clone() {
-                Lexeme::Name(name) if is_name => self.quoted.push(name),
-                Lexeme::Text(filter)
-                    if operator == Operator::MatchesFilter && !self.tokens.is_nth(1, "+") =>
-                {
-                    let fault = verge_mqtt_proto::TopicFilter::parse(&filter).err();
-                    self.doubts.extend(
-                        fault.map(|cause| format!("sql: '{filter}' is no topic filter: {cause}")),
-                    );
-                }
-                Lexeme::Name(_)
-                | Lexeme::Text(_)
-                | Lexeme::Word(_)
-                | Lexeme::Number(_)
-                | Lexeme::Symbol(_)
-                | Lexeme::End => {}
+            if let (Lexeme::Name(name), true) = (self.tokens.peek(), is_name) {
+                self.quoted.push(name.clone());
             }
             return match test.filter(|_| is_name && self.tokens.take(&["NULL"])) {
                 Some(function) => functions::call(function, vec![left], self.schemas),
-                None => Ok(binary(operator, left, self.sum()?)),
+                None => self.sum().map(|right| self.checked(binary(operator, left, right))),
             };
         }
         for (words, function) in
@@ -154,7 +140,7 @@ impl Parser<'_> {
             binary(Operator::Like, left, self.sum()?)
         } else if self.tokens.take(&["BETWEEN"]) {
             let (low, (), high) = (self.sum()?, self.tokens.expect("AND")?, self.sum()?);
-            functions::call("between", vec![left, low, high], self.schemas)?
+            return Ok(self.between([left, low, high], is_negated));
         } else if is_negated {
             return self.tokens.expected("IN, LIKE or BETWEEN");
         } else {
@@ -175,7 +161,8 @@ impl Parser<'_> {
         let (depth, mut left) = (self.depth, operand(self)?);
         while let Some(operator) = self.operator(operators) {
             self.deepen()?;
-            left = binary(operator, left, operand(self)?);
+            let right = operand(self)?;
+            left = self.checked(binary(operator, left, right));
         }
         self.depth = depth;
         Ok(left)
@@ -220,7 +207,8 @@ impl Parser<'_> {
                 return Ok(aggregate);
             }
             let arguments = self.until(")")?;
-            return functions::call(&name, arguments, self.schemas).map_err(|it| at(start, &it));
+            let call = functions::call(&name, arguments, self.schemas);
+            return call.map(|call| self.checked(call)).map_err(|cause| at(start, &cause));
         }
         let path = Path { root: name.into(), steps: self.steps()? };
         self.is_closing |= self.closing_names.contains(&path.root);
@@ -229,7 +217,7 @@ impl Parser<'_> {
             (Some(_), keys) if path.root == "payload" => *keys = None,
             _ => {}
         }
-        Ok(Expr::Path(path))
+        Ok(self.checked(Expr::Path(path)))
     }
 
     fn aggregate(&mut self, name: &str) -> Result<Option<Expr>> {

@@ -5,6 +5,7 @@
 //! FOREACH fields [DO fields] [INCASE cond] FROM topics [WHERE cond]
 //! ```
 
+mod doubts;
 mod expr;
 mod lexer;
 mod tokens;
@@ -29,7 +30,7 @@ const SUBSCRIPTION_PREFIXES: [&str; 7] =
 const SQL_BYTES_MAX: usize = 32 * 1024;
 
 const MESSAGE_FIELDS: &str = "event id clientid username realm topic qos payload flags pub_props peerhost \
-    peername client_attrs publish_received_at timestamp node metadata";
+    peername client_attrs publish_received_at timestamp node metadata signature";
 
 struct Parser<'a> {
     tokens: Tokens,
@@ -46,6 +47,10 @@ struct Parser<'a> {
     names: Vec<(Bytes, bool)>,
     /// The names in double quotes that something is compared with.
     quoted: Vec<String>,
+    /// The first names of all paths.
+    roots: Vec<String>,
+    /// The work that calls with constants may still take.
+    budget: usize,
     doubts: Vec<String>,
 }
 
@@ -66,24 +71,11 @@ pub(crate) fn statement(sql: &str, schemas: &Schemas) -> Result<Statement> {
         is_closing: false,
         names: Vec::new(),
         quoted: Vec::new(),
+        roots: Vec::new(),
+        budget: crate::eval::WORK_MAX,
         doubts: Vec::new(),
     }
     .statement()
-}
-
-impl Statement {
-    /// Whether a message has a field of this name, or the statement makes one.
-    fn has_field(&self, name: &str) -> bool {
-        let of_each = self.each.iter().flat_map(|each| &each.fields);
-        let mut made = self
-            .fields
-            .iter()
-            .chain(of_each)
-            .chain(self.window.iter().flat_map(|window| &window.fields));
-        MESSAGE_FIELDS.split_whitespace().chain(CLOSING_FIELDS).any(|field| field == name)
-            || self.each.as_ref().is_some_and(|each| each.item == name)
-            || made.any(|field| matches!(field, Field::One(_, path) if path.root == name))
-    }
 }
 
 impl Parser<'_> {
@@ -111,13 +103,8 @@ impl Parser<'_> {
         if *self.tokens.peek() != Lexeme::End {
             return self.tokens.expected("the end of the statement");
         }
-        let texts = self.quoted.iter().filter(|name| !statement.has_field(name));
-        self.doubts.extend(texts.map(|name| {
-            format!(
-                "sql: \"{name}\" is the name of a field that no input has: write text as '{name}'"
-            )
-        }));
-        Ok(Statement { payload_keys: self.payload_keys, doubts: self.doubts, ..statement })
+        let doubts = self.take_doubts(&statement);
+        Ok(Statement { payload_keys: self.payload_keys, doubts, ..statement })
     }
 
     fn foreach(&mut self, statement: &mut Statement) -> Result<()> {

@@ -324,12 +324,18 @@ fn values_of_different_types_have_no_order() {
     };
     for speed in [json!(null), json!(false), json!({"value": 3}), json!([40])] {
         assert!(
-            ["> 36", "<= 36", "BETWEEN 0 AND 99"].iter().all(|order| !passes(speed.clone(), order)),
+            ["> 36", "<= 36", "BETWEEN 0 AND 99", "NOT BETWEEN 0 AND 36"]
+                .iter()
+                .all(|order| !passes(speed.clone(), order)),
             "{speed}"
         );
         assert!(passes(speed, "<> 36"));
     }
     assert!(passes(json!("40"), "> 36"));
+    assert_eq!(
+        [-1, 0, 36, 37].map(|speed| passes(json!(speed), "NOT BETWEEN 0 AND 36")),
+        [true, false, false, true]
+    );
     assert!(!passes(json!("stat/lamp/POWER"), "=~ 'stat/#/RESULT'"));
 }
 
@@ -338,17 +344,49 @@ fn constants_that_cannot_work_are_named() {
     let doubts = |condition: &str| {
         query(&format!("SELECT payload.a AS a FROM 't' WHERE {condition}")).doubts().len()
     };
-    assert_eq!([r#"clientid = "lamp""#, "topic =~ 'stat/#/RESULT'"].map(doubts), [1, 1]);
-    assert_eq!(
-        [
-            r#"clientid = "username""#,
-            r#"qos = "a""#,
-            "topic =~ 'stat/+'",
-            "topic =~ 'a/' + clientid"
-        ]
-        .map(doubts),
-        [0; 4]
-    );
+    for condition in [
+        r#"clientid = "lamp""#,
+        "topic =~ 'stat/#/RESULT'",
+        "usernme = 'x'",
+        "a > null",
+        "a div 0 = 1",
+        "a BETWEEN 5 AND -5",
+        "payload.a[0] = 1",
+        "geo_quadkey(a, a, 30) = a",
+        "geo_within(a, a, [[48, -11], [49, 12]])",
+        "hash('sha257', payload) = a",
+        "format_date('secs', '+02:00', '%Y', timestamp) = a",
+        "format_date('second', 'Europe/Berlin', '%Y', timestamp) = a",
+    ] {
+        assert_eq!(doubts(condition), 1, "{condition}");
+    }
+    for condition in [
+        r#"clientid = "username""#,
+        r#"qos = "a""#,
+        "topic =~ 'stat/+'",
+        "topic =~ 'a/' + clientid",
+        "coalesce(a, null) = signature.signer",
+        "geo_quadkey(a, a, 16) = concat('x', a)",
+        "hash(a, payload) = sprintf('~s', a)",
+    ] {
+        assert_eq!(doubts(condition), 0, "{condition}");
+    }
+    for sql in
+        ["SELECT usernme FROM 't'", "SELECT * FROM '$delayed/1/t'", "SELECT * FROM 'a/${clientid}'"]
+    {
+        assert_eq!(query(sql).doubts().len(), 1, "{sql}");
+    }
+}
+
+#[test]
+fn foreach_fails_for_a_batch_that_is_no_array() {
+    let rows = |payload: &str| {
+        let input = crate::Map::from_iter([("payload".into(), Value::from(payload))]);
+        let rows = query("FOREACH payload DO item AS n FROM 't'").run(&input, NOW);
+        rows.ok().flatten().map(|rows| rows.len())
+    };
+    assert_eq!(["[1, 2", "[NaN]", "[1]\n[2]", "{}", "7"].map(rows), [None; 5]);
+    assert_eq!(["[1, 2]", "null", ""].map(rows), [Some(2), Some(0), Some(0)]);
 }
 
 #[test]

@@ -464,7 +464,20 @@ impl Exchange {
                         .and_then(inward)
                         .map_or_else(Incoming::Skipped, |local| Incoming::Message(Box::new(local))),
                 };
-                self.reports.push(Report::Received(Receipt(self.connections, id), local));
+                let report = Report::Received(Receipt(self.connections, id), local);
+                match &mut self.state {
+                    State::Open(link) if self.bridge.is_shared() => {
+                        if link.fence.pass(report, &mut self.reports) {
+                            link.protocol.ping()?;
+                        }
+                    }
+                    _ => self.reports.push(report),
+                }
+            }
+            Event::Alive => {
+                if let State::Open(link) = &mut self.state {
+                    link.fence.open(&mut self.reports);
+                }
             }
             Event::Subscribed(refused) => {
                 self.refusal = refused.first().and_then(|(at, reason)| {

@@ -9,6 +9,7 @@ use verge_client::net::Transport;
 use verge_model::Millis;
 
 use super::TIMEOUT;
+use super::fence::Fence;
 use super::protocol::Protocol;
 
 /// No message is written behind so many bytes that wait for the transport.
@@ -16,6 +17,7 @@ const OUTPUT_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct Link {
     pub(super) protocol: Protocol,
+    pub(super) fence: Fence,
     reader: ReadHalf<Box<dyn Transport>>,
     writer: WriteHalf<Box<dyn Transport>>,
     is_flushed: bool,
@@ -32,6 +34,7 @@ impl Link {
         let (opened_at, written_at, active_at) = (now, now, now);
         Self {
             protocol,
+            fence: Fence::default(),
             reader,
             writer,
             is_flushed: true,
@@ -85,7 +88,10 @@ impl Link {
             }
             read = reader.read_buf(input) => match read.map_err(|error| error.to_string())? {
                 0 => return Err("the broker has closed the connection".to_owned()),
-                _ => (self.active_at, self.is_pinged) = (now(), false),
+                bytes => {
+                    (self.active_at, self.is_pinged) = (now(), false);
+                    self.fence.note_read(bytes, self.active_at);
+                }
             },
             () = sleep(wake.map_or(TIMEOUT, |wake| wake.since(now()))) => {
                 if late_at.is_some_and(|at| at <= now()) {

@@ -3,6 +3,7 @@
 //! A broker closes a connection when another takes its ClientId. The holder takes it back after
 //! [`DEFENCE`], so a challenger that keeps it for [`UNCONTESTED`] knows that there is no holder. Only
 //! the broker can tell which nodes share it: URLs repeat in every cabinet, and differ for one broker.
+//! A [substitute](Fitness::Substitute) waits longer for both, so it gives way to a preferred node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,7 +22,10 @@ use super::{Bridge, RECONNECT_MAX};
 /// How long a holder leaves the connection to a challenger. Whoever takes it sooner is another challenger.
 const DEFENCE: Duration = Duration::from_millis(300);
 
-const UNCONTESTED: Duration = Duration::from_secs(2);
+pub(super) const UNCONTESTED: Duration = Duration::from_secs(2);
+
+/// What a substitute adds to both.
+const HANDICAP: Duration = Duration::from_secs(3);
 
 /// The pause between a node's challenges. It grows when they meet those of others, so that the
 /// broker sees about one every three seconds, however many nodes there are.
@@ -38,8 +42,18 @@ pub(super) enum Verdict {
     Unreachable(String),
 }
 
-/// Why a node that has won does not take the lock, if so.
-pub(super) type Declines = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+/// How well a node can receive for the others.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Fitness {
+    /// As well as any.
+    Preferred,
+    /// It receives only while no preferred node does.
+    Substitute,
+    /// It never does, for this reason.
+    Unable(String),
+}
+
+pub(super) type FitnessNow = Arc<dyn Fn() -> Fitness + Send + Sync>;
 
 /// What a holder does when it is challenged.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,14 +74,14 @@ impl Lock {
         bridge: Arc<Bridge>,
         client_id: &str,
         challenged: Challenged,
-        declines: Declines,
+        fitness: FitnessNow,
     ) -> Self {
         // It is persistent and acknowledges nothing, in case the broker gives a login only one session.
         let options = bridge.persistent(format!("{client_id}-lock"));
         let (sender, verdicts) = mpsc::channel(1);
         let (start, mut task) = (instant(), JoinSet::new());
-        let contender = Contender { bridge, options, failures: 0, start };
-        task.spawn(contender.run(challenged, declines, sender));
+        let contender = Contender { bridge, options, fitness, failures: 0, start };
+        task.spawn(contender.run(challenged, sender));
         Self { verdicts, _task: task }
     }
 
@@ -79,18 +93,14 @@ impl Lock {
 struct Contender {
     bridge: Arc<Bridge>,
     options: SessionOptions,
+    fitness: FitnessNow,
     /// Selects the address.
     failures: usize,
     start: Instant,
 }
 
 impl Contender {
-    async fn run(
-        mut self,
-        challenged: Challenged,
-        declines: Declines,
-        verdicts: mpsc::Sender<Verdict>,
-    ) -> Option<()> {
+    async fn run(mut self, challenged: Challenged, verdicts: mpsc::Sender<Verdict>) -> Option<()> {
         let mut pause = PAUSE_MIN;
         loop {
             let mut link = match self.connect().await {
@@ -102,31 +112,37 @@ impl Contender {
                 }
             };
             let since = instant();
-            let verdict = if timeout(UNCONTESTED, self.keep(&mut link)).await.is_ok() {
-                let is_crowded = instant().duration_since(since) < DEFENCE / 2;
-                let factor = if is_crowded { 2.0 } else { 0.96 };
-                pause = pause.mul_f32(factor).clamp(PAUSE_MIN, PAUSE_MAX);
-                Verdict::Lost
-            } else if let Some(cause) = declines() {
-                Verdict::Vacant(cause)
-            } else {
-                verdicts.send(Verdict::Won).await.ok()?;
-                self.keep(&mut link).await;
-                if challenged == Challenged::Defends {
-                    drop(link);
-                    self.defend().await
-                }
-                Verdict::Lost
-            };
+            let verdict =
+                if timeout(UNCONTESTED + self.handicap(), self.keep(&mut link)).await.is_ok() {
+                    let is_crowded = instant().duration_since(since) < DEFENCE / 2;
+                    let factor = if is_crowded { 2.0 } else { 0.96 };
+                    pause = pause.mul_f32(factor).clamp(PAUSE_MIN, PAUSE_MAX);
+                    Verdict::Lost
+                } else if let Fitness::Unable(cause) = (self.fitness)() {
+                    Verdict::Vacant(cause)
+                } else {
+                    verdicts.send(Verdict::Won).await.ok()?;
+                    self.keep(&mut link).await;
+                    if challenged == Challenged::Defends {
+                        drop(link);
+                        self.defend().await
+                    }
+                    Verdict::Lost
+                };
             drop(link);
             verdicts.send(verdict).await.ok()?;
             sleep(jittered(pause)).await;
         }
     }
 
+    /// A node that is unable has it too, or it would take a substitute's lock for vacant.
+    fn handicap(&self) -> Duration {
+        if (self.fitness)() == Fitness::Preferred { Duration::ZERO } else { HANDICAP }
+    }
+
     async fn defend(&mut self) -> ! {
         loop {
-            sleep(DEFENCE).await;
+            sleep(DEFENCE + self.handicap()).await;
             match self.connect().await {
                 Ok(mut link) => self.keep(&mut link).await,
                 Err(_) => sleep(RECONNECT_MAX).await,

@@ -46,6 +46,8 @@ pub(super) enum Event {
     /// The filters that the broker has refused, by their places.
     Subscribed(Vec<(usize, ReasonCode)>),
     Unsubscribed,
+    /// The broker has answered every PINGREQ.
+    Alive,
 }
 
 /// Why a connection is of no further use.
@@ -80,6 +82,8 @@ pub(super) struct Protocol {
     /// The rows in flight.
     rows: HashMap<PacketId, u64>,
     last_id: u16,
+    /// PINGREQs without an answer.
+    pings: u32,
     /// Bytes of a skipped packet that are still to come.
     skipping: usize,
     pub(super) input: BytesMut,
@@ -95,6 +99,7 @@ impl Protocol {
             keep_alive_secs: options.keep_alive_secs,
             rows: HashMap::new(),
             last_id: 0,
+            pings: 0,
             skipping: 0,
             input: BytesMut::new(),
             output: BytesMut::new(),
@@ -203,6 +208,7 @@ impl Protocol {
     }
 
     pub(super) fn ping(&mut self) -> Result<(), Fault> {
+        self.pings += 1;
         self.write(&Packet::Pingreq)
     }
 
@@ -251,7 +257,10 @@ impl Protocol {
                 Some(Event::Subscribed(refused.collect()))
             }
             (true, Packet::Unsuback(_)) => Some(Event::Unsubscribed),
-            (true, Packet::Pingresp) => None,
+            (true, Packet::Pingresp) => {
+                self.pings = self.pings.saturating_sub(1);
+                (self.pings == 0).then_some(Event::Alive)
+            }
             (_, Packet::Disconnect(it)) => return Err(Fault::Disconnected(it.reason)),
             (_, _) => return Err(unexpected),
         })

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Bridge;
 use super::exchange::{Duty, Exchange, Report, Session};
-use super::lock::{Challenged, Declines, Lock, Verdict};
+use super::lock::{Challenged, Fitness, FitnessNow, Lock, Verdict};
 
 /// An earlier session is empty once a connection brings nothing for so long after its UNSUBACK.
 const QUIET: Duration = Duration::from_secs(1);
@@ -47,19 +47,19 @@ pub struct Sharing {
     earlier: Vec<StoredSession>,
     /// The filters that the present session is to lose.
     removed: Vec<String>,
-    declines: Declines,
+    fitness: FitnessNow,
     phase: Phase,
     lock: Option<Lock>,
-    /// Whether the lock's last verdict was reported as a failure.
+    /// Whether a failure was reported that the lock's next verdict can end.
     is_failing: bool,
 }
 
 impl Sharing {
-    /// `stored` are the sessions that this node has used. `declines` says why it cannot receive, if so.
+    /// `stored` are the sessions that this node has used.
     pub fn new(
         bridge: Arc<Bridge>,
         mut stored: Vec<StoredSession>,
-        declines: impl Fn() -> Option<String> + Send + Sync + 'static,
+        fitness: impl Fn() -> Fitness + Send + Sync + 'static,
         exchange: &mut Exchange,
     ) -> Self {
         let client_id = bridge.node_options().client_id;
@@ -70,7 +70,7 @@ impl Sharing {
             bridge,
             earlier: stored,
             removed,
-            declines: Arc::new(declines),
+            fitness: Arc::new(fitness),
             phase: Phase::Undecided,
             lock: None,
             is_failing: false,
@@ -106,7 +106,7 @@ impl Sharing {
     fn begin(&mut self, exchange: &mut Exchange) {
         let (bridge, present) = (Arc::clone(&self.bridge), self.bridge.node_options().client_id);
         let lock = |client_id, challenged| {
-            Some(Lock::new(bridge, client_id, challenged, Arc::clone(&self.declines)))
+            Some(Lock::new(bridge, client_id, challenged, Arc::clone(&self.fitness)))
         };
         let phase;
         (self.lock, phase) = match self.earlier.last() {
@@ -193,7 +193,10 @@ impl Sharing {
                 reports.retain(|report| !matches!(report, Report::Unsubscribed));
             }
             // Another node may have won while this one was stalled.
-            Phase::Receiving if self.lock.is_some() && exchange.is_closed() => self.begin(exchange),
+            Phase::Receiving if self.lock.is_some() && exchange.is_closed() => {
+self.is_failing = true;
+self.begin(exchange);
+}
             Phase::Receiving if is_unsubscribed => self.removed.clear(),
             Phase::Receiving | Phase::Claiming | Phase::Undecided | Phase::Standby => {}
         }
