@@ -212,4 +212,14 @@ fn a_restored_lake_raises_an_alarm_and_is_filled_again() {
     cloud.signal("CONT");
     has_rows(&node, 43);
     assert!(cloud.answer("/readyz").1.contains("the lake lacked 27 rows"));
+
+    // The same while no rows come.
+    output_of(Command::new("cp").arg("-a").arg(site.lake()).arg(&copy));
+    send(&node, 2);
+    has_rows(&node, 45);
+    cloud.signal("STOP");
+    std::fs::remove_dir_all(site.lake()).unwrap();
+    std::fs::rename(&copy, site.lake()).unwrap();
+    cloud.signal("CONT");
+    has_rows(&node, 45);
 }

@@ -59,6 +59,10 @@ impl TableWriter for Checked {
         self.sink.resume_point(table, origin, stream).await
     }
 
+    async fn has_gone_back(&mut self) -> bool {
+        self.check("").await.is_ok() && self.sink.has_gone_back().await
+    }
+
     async fn commit(&mut self, table: &str, group: &[StreamRows]) -> Result<Vec<Mark>, SinkError> {
         self.check(table).await?;
         self.sink.commit(table, group).await

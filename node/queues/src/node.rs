@@ -205,14 +205,15 @@ impl Queues {
     }
 
     /// A peer's frame. `is_granted` says whether the peer may send a message, and `can_store` whether
-    /// the disk has room.
+    /// the node has room for more of a queue.
     ///
     /// # Errors
     /// It cannot be decoded, and is skipped.
     pub fn handle_frame(
         &mut self,
         (from, bytes): (NodeKey, &[u8]),
-        (is_granted, can_store): (&dyn Fn(&MessageRecord) -> bool, bool),
+        is_granted: &dyn Fn(&MessageRecord) -> bool,
+        can_store: &dyn Fn(&str) -> bool,
         io: &mut Io<'_>,
     ) -> Result<(), postcard::Error> {
         let (name, frame): (Arc<str>, Frame) = postcard::from_bytes(bytes)?;
@@ -238,7 +239,7 @@ impl Queues {
                 }
             }
             (Frame::Page(page), _) => io.send(from, &name, &Frame::Settled(returned(&page))),
-            (Frame::Store(page), Some(queue)) if can_store && !self.targets.is_draining => {
+            (Frame::Store(page), Some(queue)) if can_store(&name) && !self.targets.is_draining => {
                 let received = receive(&queue.backlog, (from, page), &is_granted, io);
                 io.outputs.push(Output::Store(received));
             }

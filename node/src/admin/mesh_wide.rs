@@ -243,7 +243,7 @@ impl Admin {
         }
         let key = member.node_id.parse::<NodeId>().map_err(|error| error.to_string())?.key();
         let (way, silent) = match member.linked {
-            true => (Way::Link, "it did not answer in time, or is of version 0.1.0"),
+            true => (Way::Link, "it did not answer in time"),
             false => (Way::Tunnel, "no link leads there"),
         };
         self.remote.ask_by(way, key, call, time).await.ok_or(silent.to_owned())

@@ -41,11 +41,22 @@ const SET_FROM: UnixMillis = UnixMillis(315_532_800_000);
 const AT_ONCE: usize = 32;
 const CLAIM_PAUSE: Duration = Duration::from_millis(100);
 
-/// Each round relieves memory of this part of the offline sessions.
-const ROUND_PART: u64 = 16;
+/// Each round relieves memory of this part of the offline sessions, if they take that part of it.
+#[derive(Clone, Copy)]
+struct Relief {
+    sessions_part: u64,
+    memory_part: u64,
+}
+
+const MOVING: Relief = Relief { sessions_part: 4, memory_part: 32 };
+
+/// Where something else has taken the memory, they would be lost for nothing.
+const DELETING: Relief = Relief { sessions_part: 16, memory_part: 4 };
+
 const ROUND_PAUSE: Duration = Duration::from_secs(10);
 
-/// About the memory of a subscription, and of a session that is only stored.
+/// About the memory of a filter, of each subscription to it, and of a session that is only stored.
+const FILTER_BYTES: u64 = 350;
 const SUBSCRIPTION_BYTES: u64 = 200;
 const SESSION_BYTES: u64 = 100;
 
@@ -146,15 +157,14 @@ async fn relieve(admin: &Admin) -> Result<bool, ApiError> {
         false => <_>::default(),
     };
     let offline = counts.sessions.saturating_sub(counts.connected);
-    let subscriptions =
-        (admin.shared.router.subscription_count() as u64 * offline).checked_div(counts.sessions);
-    let bytes = subscriptions.unwrap_or(0) * SUBSCRIPTION_BYTES + offline * SESSION_BYTES;
-    // Where something else has taken the memory, they would be lost for nothing.
-    let for_memory = if memory.is_short() && bytes >= memory.bytes_full() / 4 {
-        offline.div_ceil(ROUND_PART)
-    } else {
-        0
-    };
+    let (router, server) = (&admin.shared.router, regional_node(admin));
+    let subscriptions = router.subscription_count() as u64;
+    let filters = subscriptions.min(router.filter_count() as u64);
+    let of_all = subscriptions * SUBSCRIPTION_BYTES + filters * FILTER_BYTES;
+    let bytes = (of_all.checked_div(counts.sessions).unwrap_or(0) + SESSION_BYTES) * offline;
+    let Relief { sessions_part, memory_part } = if server.is_some() { MOVING } else { DELETING };
+    let is_theirs = memory.is_short() && bytes >= memory.bytes_full() / memory_part;
+    let for_memory = if is_theirs { offline.div_ceil(sessions_part) } else { 0 };
     let for_leases = leases_max
         .filter(|max| counts.sessions * 10 >= max * 9)
         .map_or(0, |max| counts.sessions - max * 8 / 10);
@@ -163,7 +173,7 @@ async fn relieve(admin: &Admin) -> Result<bool, ApiError> {
     if count == 0 {
         return Ok(false);
     }
-    if let Some(server) = regional_node(admin) {
+    if let Some(server) = server {
         for some in oldest(admin, Duration::ZERO, count).await?.1.chunks(AT_ONCE) {
             command_each(admin, some, |client| Command::OfferOffline(client, server)).await?;
             tokio::time::sleep(CLAIM_PAUSE).await;

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::sync::mpsc;
 use verge_mesh_proto::uplink::{
@@ -21,6 +22,9 @@ use crate::ingest::{Mark, SinkError, StreamRows, TableWriter};
 /// Requests waiting for the sink: a start with hundreds of nodes asks for each one's watermark.
 /// Beyond it they are refused, and asked for again.
 const REQUESTS_MAX: usize = 1_024;
+
+/// How often it is looked whether the lake was restored. A commit notices that at once.
+const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// What the sink is asked.
 #[derive(Debug)]
@@ -48,7 +52,7 @@ pub enum Answer {
         /// Its watermark; `None`: the sink failed, which was logged.
         last: Option<u64>,
     },
-    /// To a [`Request::Commit`] for a table that has gone backwards. All watermarks must be read again.
+    /// A table has gone backwards, and a commit to it is given up. All watermarks must be read again.
     WentBack,
     /// To [`Request::Commit`].
     Committed {
@@ -96,12 +100,21 @@ pub fn spawn(mut sink: impl TableWriter) -> SinkHandle {
     let counters = Arc::new(SinkCounters::default());
     let counts = Arc::clone(&counters);
     tokio::spawn(async move {
-        while let Some(request) = inbox.recv().await {
-            let answer = match request {
-                Request::Load { stream, origin_id, table } => {
-                    load(&mut sink, stream, &origin_id, &table, &counts).await
-                }
-                Request::Commit(commit) => store(&mut sink, commit, &counts).await,
+        let mut looks = tokio::time::interval(LOOK_EVERY);
+        looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            let answer = tokio::select! {
+                request = inbox.recv() => match request {
+                    Some(Request::Load { stream, origin_id, table }) => {
+                        load(&mut sink, stream, &origin_id, &table, &counts).await
+                    }
+                    Some(Request::Commit(commit)) => store(&mut sink, commit, &counts).await,
+                    None => break,
+                },
+                _ = looks.tick() => match inbox.is_empty() && sink.has_gone_back().await {
+                    true => Answer::WentBack,
+                    false => continue,
+                },
             };
             if outbox.send(answer).await.is_err() {
                 break;

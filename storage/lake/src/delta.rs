@@ -169,6 +169,10 @@ impl TableWriter for DeltaSink {
         table.mark(&app_id).await.map_err(|error| sink_error(name, error))
     }
 
+    async fn has_gone_back(&mut self) -> bool {
+        self.tables.close_rewound().await
+    }
+
     async fn commit(&mut self, name: &str, group: &[StreamRows]) -> Result<Vec<Mark>, SinkError> {
         // The first time, the table may only be outdated here, by the commits of another process.
         for _ in 0..2 {

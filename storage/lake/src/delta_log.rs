@@ -50,6 +50,11 @@ pub(crate) async fn append(
     Ok(())
 }
 
+/// Whether the log no longer reaches a version: it was restored, or deleted.
+pub(crate) async fn lacks(store: &dyn ObjectStore, version: u64) -> Result<bool, Error> {
+    Ok(!exists(store, version).await? && last_checkpoint(store).await? < Some(version))
+}
+
 /// The actions of an entry, if it exists.
 pub(crate) async fn read(
     store: &dyn ObjectStore,

@@ -67,6 +67,11 @@ pub trait TableWriter: Send + 'static {
         stream: StreamKey,
     ) -> impl Future<Output = Result<u64, SinkError>> + Send;
 
+    /// Whether a table has been put back to an earlier state since it was last used.
+    fn has_gone_back(&mut self) -> impl Future<Output = bool> + Send {
+        async { false }
+    }
+
     /// Stores rows above their logs' watermarks and moves the watermarks, in one atomic step for
     /// the whole group. Returns the watermarks the table then has, one for each of `group`, at
     /// least its `last`. When it returns, they survive a power failure.

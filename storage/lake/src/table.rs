@@ -342,6 +342,11 @@ impl Table {
         self.removed_since_checkpoint
     }
 
+    /// Whether the store has an earlier version than this.
+    pub(crate) async fn has_gone_back(&self) -> bool {
+        delta_log::lacks(&*self.base.object_store(), self.version).await.unwrap_or(false)
+    }
+
     /// Whether the table must be loaded again before its next use.
     pub(crate) fn is_stale(&self) -> bool {
         self.stale

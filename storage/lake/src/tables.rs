@@ -85,6 +85,21 @@ impl Tables {
         self.registry().slots.retain(|name, _| !is_chosen(name));
     }
 
+    /// Closes the open tables that have gone backwards in the store, and returns whether there was one.
+    pub(crate) async fn close_rewound(&self) -> bool {
+        let (slots, mut has_closed) =
+            (Vec::from_iter(self.registry().slots.values().cloned()), false);
+        for slot in slots {
+            let mut slot = slot.lock().await;
+            if let Some(table) = &*slot
+                && table.has_gone_back().await
+            {
+                (*slot, has_closed) = (None, true);
+            }
+        }
+        has_closed
+    }
+
     /// Locks a table. Loads it if it is closed or stale, and creates it if it does not exist.
     pub(crate) async fn lock(&self, name: &str) -> Result<Locked, TableError> {
         self.lock_as(name, Shape::Messages).await

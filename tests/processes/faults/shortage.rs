@@ -173,6 +173,33 @@ fn a_full_outbox_or_work_queue_refuses_only_its_own_publishers() {
 }
 
 #[test]
+fn a_unit_keeps_what_a_full_work_queue_of_its_regional_node_cannot_take() {
+    let site = Site::new();
+    let Some(_mount) = Mount::tmpfs(&site, "region", DISK_MEGABYTES) else { return };
+    let issuers = ["settings.issuers=region"];
+    let region =
+        site.default_mesh_node("region", "regional", &[]).with(SMALL).with(issuers).started();
+    let unit = site.default_mesh_node("unit", "rsu", &[&region]).with(issuers).started();
+    linked(&[&region, &unit]);
+    region.post("/api/v1/queues", &json!({"name": "work", "topic_filter": "faults/1"}));
+    until("the unit has the queue", || unit.list("queues").len() == 1);
+    let mut publisher = Publisher::new(&unit, AtLeastOnce, 60_000);
+    for _ in 0..DISK_MEGABYTES * 18 {
+        pause(millis(3));
+        assert_eq!(publisher.publish(&unit), None);
+    }
+    pause(millis(3_000));
+    let mut other = away(&region, AtLeastOnce);
+    other.connect(region.mqtt);
+    other.publish("faults/other", "passes", AtLeastOnce);
+    assert_eq!(other.next().text(), "passes");
+    let held = || [&region, &unit].map(|node| node.metric("verge_work_queue_waiting_messages", ""));
+    until("both hold a part", || {
+        !held().contains(&0) && held().iter().sum::<u64>() == publisher.taken.len() as u64
+    });
+}
+
+#[test]
 fn the_count_of_lost_messages_follows_a_session() {
     let site = Site::new();
     let region = site.default_mesh_node("region", "regional", &[]).started();

@@ -196,14 +196,17 @@ impl Component for WorkQueues {
     }
 
     fn handle_frame(&mut self, frame: &Inbound, cx: &mut Context<'_>) {
-        let (can_store, at) = (!cx.shared.storage.is_refusing(), cx.now.wall);
+        let (shared, at) = (cx.shared, cx.now.wall);
+        let can_store = |name: &str| {
+            !(shared.storage.is_refusing() || shared.sql.stoppage.has_work_queue(name))
+        };
         frame.read::<Self>(cx.shared, |body, is_granted| {
             if self.withhold(frame, body, cx) {
                 return Ok(());
             }
             let is_granted = &|record: &MessageRecord| is_granted(Transfer { record, at });
             self.call(cx, |queues, io| {
-                queues.handle_frame((frame.from, body), (is_granted, can_store), io)
+                queues.handle_frame((frame.from, body), is_granted, &can_store, io)
             })
         });
     }

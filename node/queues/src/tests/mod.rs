@@ -444,7 +444,8 @@ impl Mesh {
         while let Some(place) = self.frames.iter().position(|it| Some(it.1) != self.paused) {
             let (from, to, bytes) = self.frames.remove(place).expect("it was found");
             let frame = (NodeKey(from as u64), &bytes[..]);
-            self.turn(to, |it, io| it.handle_frame(frame, (&|_| true, true), io)).expect("a frame");
+            self.turn(to, |it, io| it.handle_frame(frame, &|_| true, &|_| true, io))
+                .expect("a frame");
         }
     }
 

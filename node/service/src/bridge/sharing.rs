@@ -194,9 +194,9 @@ impl Sharing {
             }
             // Another node may have won while this one was stalled.
             Phase::Receiving if self.lock.is_some() && exchange.is_closed() => {
-self.is_failing = true;
-self.begin(exchange);
-}
+                self.is_failing = true;
+                self.begin(exchange);
+            }
             Phase::Receiving if is_unsubscribed => self.removed.clear(),
             Phase::Receiving | Phase::Claiming | Phase::Undecided | Phase::Standby => {}
         }
