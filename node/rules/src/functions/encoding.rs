@@ -50,10 +50,10 @@ pub(super) const TABLE: &[Function] = &[
         let padded = "0".repeat(digits.len() % 2) + digits;
         Ok(hex::decode(padded).map_err(|_| "the string is not hexadecimal")?.into())
     }),
-    f("md5", 1..=1, |a| hash("md5", a[0].bytes()?)),
-    f("sha", 1..=1, |a| hash("sha", a[0].bytes()?)),
-    f("sha256", 1..=1, |a| hash("sha256", a[0].bytes()?)),
-    f("hash", 2..=2, hash),
+    f("md5", 1..=1, |a| hash("md5", || a[0].bytes())),
+    f("sha", 1..=1, |a| hash("sha", || a[0].bytes())),
+    f("sha256", 1..=1, |a| hash("sha256", || a[0].bytes())),
+    f("hash", 2..=2, |a| hash(a[0].str()?, || a[1].bytes())),
     f("gzip", 1..=1, |a| drained(a, GzEncoder::new(input(a)?, LEVEL))),
     f("zip", 1..=1, |a| drained(a, DeflateEncoder::new(input(a)?, LEVEL))),
     f("zip_compress", 1..=1, |a| drained(a, ZlibEncoder::new(input(a)?, LEVEL))),
@@ -110,9 +110,8 @@ fn prefix<'a>(call: &'a Call<'_>) -> Result<&'a str> {
     call.get(1).map_or(Ok(""), Value::str)
 }
 
-fn hash(call: &Call<'_>) -> Result<Value> {
-    let bytes = || call[1].bytes();
-    Ok(Value::from(match call[0].str()? {
+fn hash<'a>(algorithm: &str, bytes: impl Fn() -> Result<&'a bytes::Bytes>) -> Result<Value> {
+    Ok(Value::from(match algorithm {
         "md5" => hex::encode(md5::Md5::digest(bytes()?)),
         "sha" | "sha1" => hex::encode(sha1::Sha1::digest(bytes()?)),
         "sha224" => hex::encode(sha2::Sha224::digest(bytes()?)),

@@ -465,13 +465,10 @@ impl Exchange {
                         .map_or_else(Incoming::Skipped, |local| Incoming::Message(Box::new(local))),
                 };
                 let report = Report::Received(Receipt(self.connections, id), local);
-                match &mut self.state {
-                    State::Open(link) if self.bridge.is_shared() => {
-                        if link.fence.pass(report, &mut self.reports) {
-                            link.protocol.ping()?;
-                        }
-                    }
-                    _ => self.reports.push(report),
+                if let (State::Open(link), true) = (&mut self.state, self.bridge.is_shared()) {
+                    link.fence.pass(report, &mut self.reports, &mut link.protocol)?;
+                } else {
+                    self.reports.push(report);
                 }
             }
             Event::Alive => {

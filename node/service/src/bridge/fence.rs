@@ -7,6 +7,7 @@ use verge_model::Millis;
 
 use super::exchange::Report;
 use super::lock::UNCONTESTED;
+use super::protocol::{Fault, Protocol};
 
 /// No closed connection has so much in its buffers.
 const BUFFERED_BYTES_MAX: usize = 16 << 20;
@@ -29,20 +30,22 @@ impl Fence {
         self.bytes += bytes;
     }
 
-    /// Takes a message. Returns whether a PINGREQ must be sent for it.
-    pub(super) fn pass(&mut self, message: Report, reports: &mut Vec<Report>) -> bool {
-        let is_first = self.held.is_empty();
-        if is_first && !std::mem::take(&mut self.is_doubted) {
-            reports.push(message);
-            return false;
-        }
+    /// Adds a message to `reports`, or holds it.
+    pub(super) fn pass(
+        &mut self,
+        message: Report,
+        reports: &mut Vec<Report>,
+        protocol: &mut Protocol,
+    ) -> Result<(), Fault> {
         self.held.push(message);
-        if is_first {
+        let is_first = self.held.len() == 1;
+        if is_first && std::mem::take(&mut self.is_doubted) {
             self.bytes = 0;
-        } else if self.bytes > BUFFERED_BYTES_MAX {
+            protocol.ping()?;
+        } else if is_first || self.bytes > BUFFERED_BYTES_MAX {
             self.open(reports);
         }
-        is_first
+        Ok(())
     }
 
     /// The broker has answered every PINGREQ.
