@@ -13,7 +13,8 @@ pub(super) const TABLE: &[Function] = &[
     f("geo_within", 3..=3, within),
     f("geo_quadkey", 3..=3, |a| {
         let depth = u8::try_from(a[2].int()?).ok().filter(|depth| (1..=23).contains(depth));
-        let digits = position(&a[0], &a[1])?.quadkey(depth.ok_or("the depth is 1 to 23")?);
+        let depth = depth.ok_or("the depth is 1 to 23")?;
+        let digits = position(&a[0], &a[1])?.quadkey(depth);
         Ok(digits.map(|digit| b'0' + digit).collect::<Vec<u8>>().into())
     }),
 ];
