@@ -208,6 +208,8 @@ impl App {
         let sink = commit::spawn(lake_id::Checked { sink, data_dir });
         let keeper = tokio::spawn(keeper.run(tasks_stopped.clone()));
         let upkeep = Upkeep::new(tables, Arc::clone(&sink.counters), tasks_stopped);
+        let peer_time = sinks.peer_time.clone();
+        let upkeep = upkeep.expiring_by(move || peer_time.earliest(clock.now()));
         let upkeep = tokio::spawn(upkeep.with_tables(by_table).run(settings.clone()));
         let receiver = receiver_config(&config.lake);
         let uplinks = Uplinks::new(member, receiver, sink, clock, node, status)

@@ -9,7 +9,7 @@ use crate::event::AnyEvent;
 use crate::event::Event;
 use crate::schema::Schemas;
 use crate::value::{Map, Value};
-use crate::window::journal::{self, Entry, Replay, Windows};
+use crate::window::journal::{self, Entry, Windows};
 use crate::window::{Closing, FailedWindow};
 use crate::{Result, parse};
 
@@ -144,6 +144,16 @@ impl Query {
         Some(self.windows.lock().first_end()?.saturating_sub(step))
     }
 
+    /// Makes the windows incomplete for which the statement that it replaces has had inputs ahead of `now`.
+    pub(crate) fn begin_after(&self, earlier: &Self, now: u64) {
+        let time = earlier.windows.lock().covers_until();
+        if time > now
+            && earlier.statement.window.as_ref().is_some_and(|window| window.time.is_some())
+        {
+            self.windows.lock().begin_at(time);
+        }
+    }
+
     /// Closes the windows that have ended at `now`. Returns a row, or its error, for each key.
     #[must_use]
     pub fn close(&self, now: u64) -> Vec<Result<Map>> {
@@ -177,15 +187,12 @@ impl Query {
         entries
     }
 
-    /// Takes the value of a stored [`Entry`] into the windows. They must come in the order of their keys.
+    /// Takes the value of a stored [`Entry`] into the windows. They must be of this statement, and come in the order of their keys.
     ///
     /// # Errors
     /// It is damaged.
-    pub fn replay(&self, row: &[u8], replay: &mut Replay) -> Result<()> {
-        self.statement
-            .window
-            .iter()
-            .try_for_each(|window| self.windows.lock().replay(window, row, replay))
+    pub fn replay(&self, row: &[u8]) -> Result<()> {
+        self.statement.window.iter().try_for_each(|window| self.windows.lock().replay(window, row))
     }
 
     /// The same for the one row that `742e8a18` has stored for a rule.

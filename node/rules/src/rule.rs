@@ -363,14 +363,21 @@ impl RuleSet {
     }
 
     /// Takes over the open windows of an earlier set that no rule of this one continues.
-    pub fn end(&mut self, earlier: &Self) {
-        for rule in earlier.ended.iter().chain(&earlier.rules) {
-            let is_continued = self.rules.iter().any(|new| Arc::ptr_eq(&new.query, &rule.query));
-            if !is_continued && rule.query.open_since().is_some() {
-                // Its rows are stored also if their stream is not reserved.
-                let _ = self.reserve(rule.destinations());
-                self.ended.push(Arc::clone(rule));
-            }
+    pub fn end(&mut self, earlier: &Self, now: u64) {
+        earlier.ended.iter().chain(&earlier.rules).for_each(|rule| self.add_ended(rule, now));
+    }
+
+    /// The same for one rule.
+    pub fn add_ended(&mut self, rule: &Arc<Rule>, now: u64) {
+        match self.rules.iter().find(|new| new.spec.id == rule.spec.id) {
+            Some(new) if Arc::ptr_eq(&new.query, &rule.query) => return,
+            Some(new) => new.query.begin_after(&rule.query, now),
+            None => {}
+        }
+        if rule.query.open_since().is_some() {
+            // Its rows are stored also if their stream is not reserved.
+            let _ = self.reserve(rule.destinations());
+            self.ended.push(Arc::clone(rule));
         }
     }
 
@@ -451,6 +458,7 @@ impl RuleSet {
     /// When the next window closes after `now`, in milliseconds since 1970.
     #[must_use]
     pub fn next_window_end(&self, now: u64) -> Option<u64> {
-        self.rules.iter().filter_map(|it| it.query.next_closing(now)).min()
+        let ended = self.ended.iter().filter(|rule| rule.query.open_since().is_some());
+        ended.chain(&self.rules).filter_map(|rule| rule.query.next_closing(now)).min()
     }
 }

@@ -85,6 +85,14 @@ pub(crate) fn shard_has_worked(time: Duration) {
     STEPS.with_borrow_mut(|steps| steps.earned = time.div_duration_f32(WORK_FOR_A_STEP) as u8);
 }
 
+/// The shard has no more turns, so no handshake waits for one.
+pub(crate) fn shard_has_ended() {
+    STEPS.with_borrow_mut(|steps| {
+        steps.shard = None;
+        steps.waiting.drain(..).for_each(|(next, _)| next.wake());
+    });
+}
+
 /// The shard of this thread has a turn: a handshake may do its next step then.
 pub(crate) fn shard_has_turn(cx: &Context<'_>, is_live: bool) {
     STEPS.with_borrow_mut(|steps| {

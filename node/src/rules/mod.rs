@@ -403,7 +403,7 @@ impl Rules {
                 tracing::error!(%sink, cause, "a function's sink has no outbox stream of its own");
             }
         }
-        set.end(&self.running.borrow());
+        set.end(&self.running.borrow(), wall().0);
         let known = configured.iter().chain(replicated.values());
         let elsewhere = known.filter_map(|entry| entry.rule.as_deref().ok());
         let elsewhere = elsewhere.filter(|rule| rule.spec().enable && !self.applies(rule.spec()));

@@ -1,11 +1,13 @@
 //! Keeps the batches that were sent to the cloud tier for `uplink.keep_sent`.
+//!
+//! Only the time that the node runs counts, so that no wrong clock discards them.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use verge_mesh_proto::uplink::decode_rows;
-use verge_model::{Millis, Now};
+use verge_model::{Millis, Now, UnixMillis};
 use verge_storage::internal::sent_rows::{Limits, SentRows};
 use verge_storage::record::Record as _;
 use verge_storage::{Batch, Store, StoreError};
@@ -13,10 +15,24 @@ use verge_storage::{Batch, Store, StoreError};
 #[derive(Default)]
 pub(super) struct Copies {
     pub(super) limits: Limits,
-    streams: BTreeMap<u16, SentRows>,
+    streams: BTreeMap<u16, Kept>,
     writes: Batch,
     /// When the next ones expire.
     due: Option<Millis>,
+}
+
+struct Kept {
+    sent: SentRows,
+    /// Where its own time began in this process.
+    origin: Option<Now>,
+}
+
+impl Kept {
+    fn time(&mut self, now: Now) -> UnixMillis {
+        let wall = self.sent.last_opened_at().unwrap_or(now.wall);
+        let origin = self.origin.get_or_insert(Now { wall, ..now });
+        origin.wall + now.mono.since(origin.mono)
+    }
 }
 
 impl Copies {
@@ -24,18 +40,19 @@ impl Copies {
         if !self.streams.contains_key(&stream) {
             let loaded = SentRows::load(store, stream)?;
             self.due = loaded.first().map(|_| Millis(0)).or(self.due);
-            self.streams.insert(stream, loaded);
+            self.streams.insert(stream, Kept { sent: loaded, origin: None });
         }
-        Ok(&self.streams[&stream])
+        Ok(&self.streams[&stream].sent)
     }
 
     pub(super) fn of(&self, stream: u16) -> Option<&SentRows> {
-        self.streams.get(&stream)
+        self.streams.get(&stream).map(|kept| &kept.sent)
     }
 
     pub(super) fn add(&mut self, stream: u16, rows: RangeInclusive<u64>, copy: Bytes, now: Now) {
-        if let Some(sent) = self.streams.get_mut(&stream) {
-            sent.add((rows, copy), self.limits, now.wall, &mut self.writes);
+        if let Some(kept) = self.streams.get_mut(&stream) {
+            let time = kept.time(now);
+            kept.sent.add((rows, copy), self.limits, time, &mut self.writes);
             self.expire(self.limits, now);
         }
     }
@@ -60,11 +77,11 @@ impl Copies {
     }
 
     fn expire(&mut self, limits: Limits, now: Now) {
-        let each = self
-            .streams
-            .values_mut()
-            .filter_map(|it| it.expire(limits, now.wall, &mut self.writes));
-        self.due = each.min().map(|at| now.mono + at.since(now.wall));
+        let left = self.streams.values_mut().filter_map(|kept| {
+            let time = kept.time(now);
+            Some(kept.sent.expire(limits, time, &mut self.writes)?.since(time))
+        });
+        self.due = left.min().map(|left| now.mono + left);
     }
 }
 

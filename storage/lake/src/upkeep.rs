@@ -73,6 +73,8 @@ pub struct Upkeep {
     counters: Arc<SinkCounters>,
     stop: watch::Receiver<bool>,
     by_table: watch::Receiver<AddedLake>,
+    /// Nothing expires by a later time than this gives, or while it gives none.
+    trusted_time: Box<dyn Fn() -> Option<UnixMillis> + Send + Sync>,
     /// When the last cleaning began, and with which settings.
     cleaned: Option<(UnixMillis, Settings)>,
     /// Tables with work left from the last round.
@@ -90,7 +92,26 @@ impl Upkeep {
     ) -> Self {
         let (unfinished, unreadable) = (BTreeSet::new(), BTreeSet::new());
         let by_table = watch::channel(AddedLake::default()).1;
-        Self { tables, counters, stop, by_table, cleaned: None, unfinished, unreadable }
+        let trusted_time = Box::new(|| Some(UnixMillis(u64::MAX)));
+        Self {
+            tables,
+            counters,
+            stop,
+            by_table,
+            trusted_time,
+            cleaned: None,
+            unfinished,
+            unreadable,
+        }
+    }
+
+    /// Lets rows expire only up to the time that other clocks confirm.
+    #[must_use]
+    pub fn expiring_by(
+        self,
+        time: impl Fn() -> Option<UnixMillis> + Send + Sync + 'static,
+    ) -> Self {
+        Self { trusted_time: Box::new(time), ..self }
     }
 
     /// Follows `[[lake.tables]]`.
@@ -177,7 +198,10 @@ impl Upkeep {
             }
         }
         let mut has_more = false;
-        if let Some(retention) = self.retention(name, settings) {
+        if let Some((retention, trusted)) =
+            self.retention(name, settings).zip((self.trusted_time)())
+        {
+            let retention = retention.saturating_add(now.since(trusted));
             let expired = match name {
                 DEAD_LETTERS | SETTLED_LETTERS if !cleans => Ok(false),
                 DEAD_LETTERS => self.expire_letters(retention, now).await.map(|()| false),

@@ -120,6 +120,12 @@ impl SentRows {
         self.buckets.front().map(|it| it.opened_at + life)
     }
 
+    /// When the newest bucket of copies was begun.
+    #[must_use]
+    pub fn last_opened_at(&self) -> Option<UnixMillis> {
+        self.buckets.back().map(|bucket| bucket.opened_at)
+    }
+
     /// Gives `take` the copies that may have rows from `from` on, in order, for as long as it returns true.
     pub fn read(
         &self,

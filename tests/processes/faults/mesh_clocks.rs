@@ -172,6 +172,7 @@ fn a_unit_that_boots_with_its_clock_ahead_expires_nothing_by_it() {
     car.subscribe("command", QoS::AtLeastOnce);
     car.disconnect();
     writer.publish_expiring("command", "update", 600);
+    writer.publish("$delayed/3600/command", "too early", QoS::AtLeastOnce);
     writer.settle();
     rsu.kill();
     region.kill();
@@ -183,6 +184,7 @@ fn a_unit_that_boots_with_its_clock_ahead_expires_nothing_by_it() {
     pause(millis(7_000));
     assert!(car.connect(rsu.mqtt));
     assert_eq!(car.next().text(), "update");
+    assert_eq!(rsu.list("delayed").len(), 1);
 }
 
 #[test]

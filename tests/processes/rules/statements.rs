@@ -291,6 +291,21 @@ fn a_window_survives_an_orderly_restart() {
 }
 
 #[test]
+fn a_start_with_another_statement_emits_the_windows_of_the_old_one() {
+    let site = Site::new();
+    let toml = |sql: &str| rule("r", sql, &republish("out"));
+    let sql = "SELECT count(*) AS n, window_incomplete AS cut FROM 't' GROUP BY tumbling('24h')";
+    let mut node = configured(&site, site.node("windows"), &toml(sql)).started();
+    let mut reader = subscriber(&node, "reader", "out");
+    send(&mut reader, "t", &json!({}));
+    assert!(node.terminate().success());
+    site.configure("windows", &toml("SELECT * FROM 't'"));
+    node.start();
+    reader.connect(node.mqtt);
+    assert_eq!(next_row(&mut reader), json!({"n": 1, "cut": true}));
+}
+
+#[test]
 fn a_window_has_every_acknowledged_input_after_a_kill() {
     let site = Site::new();
     let sql = "SELECT count(*) AS n, sum(payload.v) AS sum FROM 'up' GROUP BY tumbling('3s')";

@@ -219,7 +219,7 @@ fn a_window_says_whether_it_lacks_inputs_and_survives_being_saved() {
         feed(&second, &json!({"k": 2, "v": 1}), NOW + 2_100).unwrap_err().contains("raise memory")
     );
     assert_eq!(closed(&second, NOW + 3_000), json!([{"k": 1, "n": 1, "v": 1, "lacks": true}]));
-    assert!(second.replay(b"x", &mut <_>::default()).is_err());
+    assert!(second.replay(b"x").is_err());
 }
 
 #[test]
@@ -233,14 +233,14 @@ fn a_timestamp_of_messagepack_is_seconds() {
 
 /// Stores the entries, and gives a query what is stored then.
 fn replay(query: &Query, entries: Vec<crate::Entry>) {
-    let (mut stored, mut replay) = (std::collections::BTreeMap::new(), crate::Replay::default());
+    let mut stored = std::collections::BTreeMap::new();
     for entry in entries {
         match entry {
             crate::Entry::Put(key, value) => drop(stored.insert(key, value)),
             crate::Entry::DeletePrefix(prefix) => stored.retain(|key, _| !key.starts_with(&prefix)),
         }
     }
-    stored.values().for_each(|row| query.replay(row, &mut replay).unwrap());
+    stored.values().for_each(|row| query.replay(row).unwrap());
 }
 
 #[test]
@@ -308,6 +308,20 @@ fn an_input_that_is_not_stored_makes_its_window_incomplete_after_a_crash() {
     }
     replay(&second, entries);
     assert_eq!(closed(&second, NOW + 1_000), json!([{"n": 2, "lacks": true}]));
+}
+
+#[test]
+fn a_window_ahead_of_the_clock_is_incomplete_if_another_statement_has_had_a_part() {
+    let sql = "SELECT count(*) AS n, window_incomplete AS lacks FROM 't' \
+               GROUP BY tumbling('1s') WITH (time = at, lateness = '1s')";
+    let (first, second) = (query(sql), query(sql));
+    let at = |time: u64| crate::Map::from_iter([("at".into(), time.into())]);
+    first.run(&at(NOW + 5_000), NOW).unwrap();
+    second.begin_after(&first, NOW);
+    second.run(&at(NOW + 5_000), NOW).unwrap();
+    second.run(&at(NOW + 6_000), NOW).unwrap();
+    let rows = json!([{"n": 1, "lacks": true}, {"n": 1, "lacks": false}]);
+    assert_eq!(closed(&second, NOW + 9_000), rows);
 }
 
 #[test]

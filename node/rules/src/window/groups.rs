@@ -85,11 +85,22 @@ impl Groups {
         Ok(())
     }
 
+    /// No window that begins then or later has had an input. One can be ahead of the clock.
+    pub(super) fn covers_until(&self) -> u64 {
+        self.last_end().max(self.since.unwrap_or(0))
+    }
+
+    /// Makes the windows incomplete that begin earlier.
+    pub(super) fn begin_at(&mut self, time: u64) {
+        self.since = self.since.max(Some(time));
+    }
+
     /// Closes all windows as incomplete, and begins anew.
     pub(super) fn close_all(&mut self, window: &Window, now: u64) -> Vec<(Pane, bool)> {
+        let since = Some(self.covers_until().max(now));
         let open = self.close(window, u64::MAX / 2);
         let closed = now.saturating_sub(window.lateness) / window.step * window.step;
-        *self = Self { closed, since: Some(now), ..Self::default() };
+        *self = Self { closed, since, ..Self::default() };
         open.into_iter().map(|(pane, _)| (pane, true)).collect()
     }
 

@@ -151,6 +151,16 @@ impl Windows {
         self.groups.first_end()
     }
 
+    /// See [`Groups::covers_until`].
+    pub(crate) fn covers_until(&self) -> u64 {
+        self.groups.covers_until()
+    }
+
+    /// See [`Groups::begin_at`].
+    pub(crate) fn begin_at(&mut self, time: u64) {
+        self.groups.begin_at(time);
+    }
+
     /// Stores all windows in place of the entries so far.
     pub(crate) fn snapshot(&mut self, entries: &mut Vec<Entry>) {
         let first = || Journal {
@@ -169,22 +179,9 @@ impl Windows {
     }
 
     /// Takes one stored row. They come in the order of their keys.
-    pub(crate) fn replay(
-        &mut self,
-        window: &Window,
-        row: &[u8],
-        replay: &mut Replay,
-    ) -> Result<()> {
+    pub(crate) fn replay(&mut self, window: &Window, row: &[u8]) -> Result<()> {
         match rmp_serde::from_slice(row).map_err(|error| error.to_string())? {
-            Change::Snapshot(sql, saved) => {
-                replay.is_of_another_statement = sql != self.sql;
-                self.groups = if sql == self.sql {
-                    Groups::restore(window, &saved)?
-                } else {
-                    Groups::default()
-                };
-            }
-            _ if replay.is_of_another_statement => {}
+            Change::Snapshot(_, saved) => self.groups = Groups::restore(window, &saved)?,
             Change::Input(key, pane) => {
                 // It has failed before too, and left the same gap.
                 let _ = self.groups.insert(window, key, Pane::restore(window, pane)?);
@@ -213,8 +210,9 @@ pub(crate) struct Input {
     pub(crate) is_acknowledged: bool,
 }
 
-/// What the rows so far have said.
-#[derive(Debug, Default)]
-pub struct Replay {
-    is_of_another_statement: bool,
+/// The statement that a stored row and those after it are of, if it names one.
+#[must_use]
+pub fn statement_in(row: &[u8]) -> Option<String> {
+    let Ok(Change::Snapshot(sql, _)) = rmp_serde::from_slice(row) else { return None };
+    Some(sql)
 }

@@ -103,4 +103,5 @@ pub(in crate::shard) async fn run(driver: Driver) {
         }
     })
     .await;
+    listener::steps::shard_has_ended();
 }

@@ -24,6 +24,7 @@ use verge_storage::record::DelayedRecord;
 
 use crate::extension::Extensions;
 use crate::extension::counts::Counted;
+use crate::own_clock::{LEAD_MIN, OwnClock};
 use crate::realms::Charge;
 use crate::record::{BadRecord, message_from_record, message_to_record};
 use crate::shard::access::provenance::Provenance;
@@ -43,6 +44,9 @@ const RETRY: Duration = Duration::from_secs(5);
 /// How often requests for shadows and jobs look for room.
 const HELD_PERIOD: Duration = Duration::from_millis(20);
 
+/// How often a message that may be due looks whether a peer has told the time.
+const DOUBT_PERIOD: Duration = Duration::from_millis(500);
+
 /// A message that waits.
 #[derive(Debug)]
 pub(in crate::shard) struct DelayedMessage {
@@ -54,6 +58,8 @@ pub(in crate::shard) struct DelayedMessage {
     due_at: UnixMillis,
     /// The same, by the clock of this process.
     due: Millis,
+    /// When it was read from the store, until peers have confirmed the clock that gave `due`.
+    restored_at: Option<Now>,
     /// Whether a row stands for it.
     pub(super) stored: bool,
     /// Its connection. That of a stored message has a row too.
@@ -72,6 +78,17 @@ impl DelayedMessage {
     pub(super) fn record(&self) -> DelayedRecord {
         let message = message_to_record(&self.message);
         DelayedRecord { message, message_expiry_secs: self.expiry_secs }
+    }
+
+    /// A later time for it, if only a clock that was ahead at the start, or may have been, makes it due.
+    pub(super) fn postponement(&mut self, clock: &OwnClock, now: Now) -> Option<Millis> {
+        let start = self.restored_at?;
+        let was_overdue = self.due_at + LEAD_MIN <= start.wall;
+        if clock.holds(&self.message, now) || was_overdue && clock.is_doubted(now) {
+            return Some(now.mono + DOUBT_PERIOD);
+        }
+        self.restored_at = None;
+        Some(start.mono + (self.due_at + clock.lead()?).since(start.wall))
     }
 
     pub(in crate::shard) fn bytes(&self) -> usize {
@@ -137,6 +154,7 @@ impl Delayed {
             expiry_secs,
             due_at,
             due,
+            restored_at: None,
             stored,
             origin: Provenance::default(),
             user: None,
@@ -156,6 +174,11 @@ impl Delayed {
         self.arm(timers);
     }
 
+    /// Takes back a message that is not due after all.
+    pub(super) fn postpone(&mut self, delayed: DelayedMessage, due: Millis, timers: &mut Timers) {
+        self.insert(DelayedMessage { due, ..delayed }, timers);
+    }
+
     /// Takes back a message whose publication was not stored, to try again later.
     pub(in crate::shard) fn retry(
         &mut self,
@@ -163,7 +186,7 @@ impl Delayed {
         now: Millis,
         timers: &mut Timers,
     ) {
-        self.insert(DelayedMessage { due: now + RETRY, ..delayed }, timers);
+        self.postpone(delayed, now + RETRY, timers);
     }
 
     /// Adds a message that was read from the store at start.
@@ -192,6 +215,7 @@ impl Delayed {
             expiry_secs: record.message_expiry_secs,
             due_at: key.due_at,
             due: now.mono + shared.own_clock.adjust(key.due_at).since(now.wall),
+            restored_at: Some(now),
             stored: true,
         };
         self.insert(delayed, timers);

@@ -147,8 +147,11 @@ impl Shard {
         if self.delayed.awaits_settings(is_behind, now.mono, &mut self.timers) {
             return;
         }
-        for delayed in self.delayed.take_due(now.mono, &self.shared.things, &mut self.timers) {
-            self.publish_delayed(delayed, now);
+        for mut delayed in self.delayed.take_due(now.mono, &self.shared.things, &mut self.timers) {
+            match delayed.postponement(&self.shared.own_clock, now) {
+                Some(due) => self.delayed.postpone(delayed, due, &mut self.timers),
+                None => self.publish_delayed(delayed, now),
+            }
         }
     }
 
