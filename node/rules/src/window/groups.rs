@@ -110,7 +110,10 @@ impl Groups {
         let since = *self.since.get_or_insert(now);
         let upto = now.saturating_sub(window.lateness) / window.step * window.step;
         if upto + window.step + SET_BACK_MAX < self.closed {
-            return self.close_all(window, now);
+            let open = self.close_all(window, now);
+            // The times of those were wrong, and are not ahead of this one.
+            self.since = Some(now);
+            return open;
         }
         let mut closed = Vec::new();
         for panes in self.panes.values_mut() {
