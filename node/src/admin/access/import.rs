@@ -134,7 +134,7 @@ fn change(
     };
     let roles = match (text("roles"), row.get("roles")) {
         (Some(roles), _) if !roles.trim_start().starts_with('[') => {
-            roles.split([',', ';', ' ']).filter(|it| !it.is_empty()).map(Into::into).collect()
+            roles.split([',', ';', ' ']).filter(|role| !role.is_empty()).map(Into::into).collect()
         }
         (Some(list), _) => serde_json::from_str(&list).map_err(|_| NO_ROLES)?,
         (None, Some(list @ (Value::Array(_) | Value::Object(_)))) => {
