@@ -6,6 +6,7 @@ pub use crate::copies::damage::outdated_sessions;
 pub use crate::custody::{Holdings, Part};
 pub use crate::hub::reports::Loss;
 pub use crate::keep_alive::{Bulk, KeepAliveMail, ReturnPath};
+pub use crate::loss_notices::Cut;
 pub use crate::mail::{HubAction, LeaseMail, OutputLimits, ShardAction, ToHub, ToShard};
 pub use crate::places::advertised::{Advertised, ListenerKind, OwnListener, is_loopback_host};
 pub use crate::places::coverage::Unserved;

@@ -39,6 +39,7 @@ mod leases;
 mod leaves;
 pub mod ledger;
 mod liveness;
+mod loss_notices;
 mod mail;
 pub mod meter;
 mod origin_check;

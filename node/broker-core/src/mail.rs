@@ -39,6 +39,8 @@ pub enum ToShard {
     Lease(Box<verge_model::ClientKey>, LeaseMail),
     /// The answer to [`ToHub::Exclusive`].
     Exclusive(Box<crate::leases::frame::Answer>),
+    /// So many messages for a session were dropped on their way to this node.
+    Lost(crate::shard::api::SessionNo, u64),
     /// A work queue's message for a worker.
     Offer(Box<verge_queues::Offer>),
     /// A step of shadows and jobs, for the first shard.
@@ -78,6 +80,7 @@ impl ToShard {
             | Self::FencePassed(_)
             | Self::Lease(..)
             | Self::Exclusive(_)
+            | Self::Lost(..)
             | Self::Offer(_)
             | Self::Things(_)
             | Self::Answer(..)
@@ -180,7 +183,7 @@ pub enum ToHub {
     /// A frame for the webhooks of another node, which need not be linked.
     Webhooks(NodeKey, Vec<u8>),
     /// The disk is short: these oldest messages for an absent node give way.
-    DropOldest(verge_mesh_proto::CustodySnapshot),
+    DropOldest(Box<crate::loss_notices::Cut>),
     /// A question of another thread.
     Inspect(Box<dyn FnOnce(&Hub) + Send>),
 }

@@ -248,6 +248,7 @@ pub(crate) const SERVED_SESSIONS: u8 = 7;
 pub(crate) const ABROAD: u8 = 8;
 pub(crate) const LOAN: u8 = 9;
 pub(crate) const RECEIPT: u8 = 10;
+pub(crate) const LOST: u8 = 11;
 
 /// A [`RouteHead`] takes no more: two numbers of variable length.
 const ROUTES_BYTES_MAX: usize = 16;

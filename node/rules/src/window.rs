@@ -186,12 +186,20 @@ impl Window {
         now: u64,
     ) -> std::result::Result<Option<Map>, FailedWindow> {
         let mut run = Evaluation::new(now, None);
+        let has_overflowed =
+            self.aggregates.iter().zip(&summaries).any(|((kind, _), Summary(count, sum))| {
+                matches!(kind, Aggregate::Sum | Aggregate::Avg)
+                    && *count > 0
+                    && *sum == Value::Undefined
+            });
         let results = self.aggregates.iter().zip(summaries);
         run.aggregates = results.map(|((kind, _), summary)| kind.result(summary)).collect();
         let values = [end.saturating_sub(self.length).into(), end.into(), is_incomplete.into()];
         let bounds: Map = CLOSING_FIELDS.map(Into::into).into_iter().zip(values).collect();
-        let holds = run
-            .select(&self.fields, &bounds, &mut row)
+        let holds = (!has_overflowed)
+            .then_some(())
+            .ok_or_else(|| "a sum is out of range".to_owned())
+            .and_then(|()| run.select(&self.fields, &bounds, &mut row))
             .and_then(|_| run.holds(self.having.as_ref(), &Over(&row, &bounds, &[])));
         match holds {
             Ok(holds) => Ok(holds.then_some(row)),

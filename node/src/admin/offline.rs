@@ -164,6 +164,8 @@ async fn relieve(admin: &Admin) -> Result<bool, ApiError> {
     let bytes = (of_all.checked_div(counts.sessions).unwrap_or(0) + SESSION_BYTES) * offline;
     let Relief { sessions_part, memory_part } = if server.is_some() { MOVING } else { DELETING };
     let is_theirs = memory.is_short() && bytes >= memory.bytes_full() / memory_part;
+    // New clients are refused, and a move loses nothing.
+    let sessions_part = if server.is_some() && memory.is_full() { 1 } else { sessions_part };
     let for_memory = if is_theirs { offline.div_ceil(sessions_part) } else { 0 };
     let for_leases = leases_max
         .filter(|max| counts.sessions * 10 >= max * 9)

@@ -217,6 +217,14 @@ pub(super) async fn set(
     let rule = Rule::compile(spec.clone(), catalog.schemas()).map_err(invalid)?;
     let warning = catalog.has_destinations(&rule).err().filter(|_| admin.rules.applies(&spec));
     let warning = warning.or(rule.query().doubts().first().cloned());
+    let mesh = admin.mesh.load_full();
+    let is_known = |region: &&String| {
+        mesh.members.iter().any(|member| member.region.as_ref() == Some(*region))
+    };
+    let unknown =
+        spec.regions.iter().find(|region| !(is_known(region) || admin.rules.applies(&spec)));
+    let warning =
+        warning.or(unknown.map(|region| format!("regions: no known node is in {region:?}")));
     admin.set(format!("{SETTING_PREFIX}{}", spec.id), &spec, warning.as_deref()).await
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use verge_broker_core::internal::ToHub;
+use verge_broker_core::internal::{Cut, ToHub};
 use verge_broker_core::rules::full::Full;
 use verge_broker_core::shard::api::{Answer, BacklogView, Command, Query, ShardIndex};
 use verge_mesh_proto::CustodySnapshot;
@@ -142,7 +142,9 @@ async fn give_way(admin: &Arc<Admin>) -> Result<bool, ApiError> {
         "the disk is nearly full; backlogs for absent sessions and nodes are cut to this size"
     );
     for log in nodes.iter().flat_map(|logs| excess(logs, level)) {
-        admin.mailboxes.hub.send(ToHub::DropOldest(log));
+        let shared = Arc::clone(&admin.shared);
+        let cut = blocking(move || Box::new(Cut::of(log, &shared))).await?;
+        admin.mailboxes.hub.send(ToHub::DropOldest(cut));
     }
     set_level(admin, Some(usize::try_from(level).unwrap_or(usize::MAX))).await?;
     loop {

@@ -110,6 +110,9 @@ fn a_dead_regional_node_stops_no_unit() {
     let dropped = displaced(&unit);
     assert!(numbers.contains(&99_999_999) && numbers.len() > 500, "{}", numbers.len());
     assert_eq!(numbers.len() + dropped as usize, publisher.taken.len() + 2);
+    office.disconnect();
+    office.connect(region.mqtt);
+    assert_eq!(told_losses(&office), dropped as usize);
 }
 
 #[test]
@@ -131,6 +134,9 @@ fn one_dead_unit_stops_no_regional_node() {
     let dropped = displaced(&region);
     assert!(numbers.contains(&99_999_999) && numbers.len() > 500, "{}", numbers.len());
     assert_eq!(numbers.len() + dropped as usize, publisher.taken.len() + 2);
+    car.disconnect();
+    car.connect(unit.mqtt);
+    assert_eq!(told_losses(&car), dropped as usize);
     region.balances();
 }
 

@@ -23,6 +23,7 @@ use verge_storage::key::{CopiedLog, LinkInKey};
 use super::{Custody, Hub};
 use crate::debts;
 use crate::leaves::{Lent, Onward, drop_served};
+use crate::mail::{HubAction, ToShard};
 use crate::origin_check::{self, Accepted};
 use crate::planner::{FromLeaf, Plan};
 use crate::record::{ForwardRecord, message_from_afar};
@@ -100,7 +101,10 @@ impl Hub {
                 return Plan::default();
             }
         };
-        let mut onward = self.shared.leaves.are_used().then(|| Box::new(Onward::of(record)));
+        let may_have_more = self.shared.leaves.are_used() || message.payload.is_empty();
+        let mut onward = may_have_more.then(|| Box::new(Onward::of(record)));
+        let lost = onward.as_ref().map_or(0, |onward| onward.lost);
+        onward.take_if(|_| lost == 0 && !self.shared.leaves.are_used());
         let lent = onward.as_mut().and_then(|onward| onward.lent.take());
         if let Some((Lent::Receipt(place), onward)) = lent.zip(onward.as_mut()) {
             self.take_receipt(from, place, &message, std::mem::take(&mut onward.served));
@@ -143,10 +147,10 @@ impl Hub {
             return Plan::default();
         }
         let (v2x, topic) = (&self.shared.extensions.v2x, message.topic.as_str());
-        if v2x.reserves(topic) {
+        if v2x.reserves(topic) && lost == 0 {
             return self.merge_legacy((from, &message), extent, now);
         }
-        let change = if accepted == Accepted::All && v2x.reads(topic) {
+        let change = if accepted == Accepted::All && v2x.reads(topic) && lost == 0 {
             self.merge_forwarded((from, record), &message, now)
         } else {
             None
@@ -189,6 +193,9 @@ impl Hub {
             true => Detours::new(),
             false => self.drop_owed_elsewhere(&mut plan, routes, now),
         };
+        if lost > 0 {
+            self.tell_losses(&mut plan, Some(lost).filter(|_| !again));
+        }
         if self.second_copies.is_some() && !again {
             self.drop_second_copies(&mut plan, now);
         }
@@ -255,6 +262,19 @@ impl Hub {
             false
         });
         detours
+    }
+
+    /// Turns the deliveries of a [notice](crate::loss_notices) into its count, unless that was told before.
+    #[cold]
+    fn tell_losses(&mut self, plan: &mut Plan, count: Option<u64>) {
+        for (shard, delivery) in plan.deliveries.drain(..) {
+            debts::delete_delivery(&delivery, &mut self.batch);
+            let is_owed = delivery.share.is_none() && delivery.qos != QoS::AtMostOnce;
+            if let Some(count) = count.filter(|_| is_owed) {
+                self.outputs
+                    .push_back(HubAction::Mail(shard, ToShard::Lost(delivery.session, count)));
+            }
+        }
     }
 
     /// A group gets only one of the two.

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use verge_mesh_proto::internal::BEYOND;
-use verge_mesh_proto::{Addresses, CustodySnapshot, LinkKind, NodeInfo, Service};
+use verge_mesh_proto::{Addresses, LinkKind, NodeInfo, Service};
 use verge_model::{Class, NodeKey, Now, Point, Role};
 
 use super::{Hub, HubOutput};
 use crate::ledger::{DropReason, Opened, Settled};
+use crate::loss_notices::Cut;
 use crate::places::Place;
 use crate::shard::api::Mail;
 use crate::shared::NodeShared;
@@ -180,11 +181,18 @@ impl Hub {
 }
 
 /// The ledger counts them, and so raises their event.
-pub(super) fn drop_oldest(hub: &mut Hub, log: CustodySnapshot) {
-    let messages = hub.core.drop_oldest(log);
-    if log.peer == BEYOND && messages > 0 {
-        super::neighbours::forget_receipts(hub, log.class, log.acked + 1..=log.acked + messages);
+pub(super) fn drop_oldest(hub: &mut Hub, Cut { log, notices, earlier_notices }: Cut) {
+    let rows = hub.core.drop_oldest(log);
+    if log.peer == BEYOND && rows > 0 {
+        super::neighbours::forget_receipts(hub, log.class, log.acked + 1..=log.acked + rows);
     }
+    // Else the node has been back, and has some of them.
+    if rows == log.messages {
+        notices
+            .into_iter()
+            .for_each(|notice| hub.batch.append_forward(log.peer, log.class, notice));
+    }
+    let messages = rows.saturating_sub(earlier_notices);
     let peer = hub.core.info(log.peer).map(|info| info.node_id.as_str());
     tracing::warn!(
         peer,

@@ -287,7 +287,7 @@ impl Hub {
             ToHub::Locate(at) => self.locate(at),
             ToHub::KeepAlive(mail) => self.take_keep_alive_mail(mail, now),
             ToHub::Webhooks(to, body) => self.core.send_to_webhooks(to, &body),
-            ToHub::DropOldest(log) => members::drop_oldest(self, log),
+            ToHub::DropOldest(cut) => members::drop_oldest(self, *cut),
             ToHub::Inspect(ask) => ask(self),
             ToHub::Send(to, channel, frame) => self.core.send_on(to, channel, &frame),
         }

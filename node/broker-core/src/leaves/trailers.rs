@@ -7,7 +7,9 @@ use verge_mesh_proto::internal::trailer::{self, Field};
 use verge_model::Millis;
 
 use super::Served;
-use crate::record::{ABROAD, ForwardRecord, LOAN, RECEIPT, SERVED_GROUP, SERVED_SESSIONS, UPWARD};
+use crate::record::{
+    ABROAD, ForwardRecord, LOAN, LOST, RECEIPT, SERVED_GROUP, SERVED_SESSIONS, UPWARD,
+};
 
 /// A name, and an epoch of variable length.
 const SERVED_BYTES_MAX: usize = 8 + 10;
@@ -40,6 +42,8 @@ pub(crate) struct Onward {
     pub(crate) upward: Option<Upward>,
     /// Only between neighbours.
     pub(crate) lent: Option<Lent>,
+    /// Above 0, the record is a [notice](crate::loss_notices) of so many dropped messages.
+    pub(crate) lost: u64,
 }
 
 impl Onward {
@@ -63,6 +67,9 @@ impl Onward {
         }
         if self.is_from_abroad {
             trailer::put(ABROAD, &[], &mut out);
+        }
+        if self.lost > 0 {
+            trailer::put(LOST, &self.lost.to_be_bytes(), &mut out);
         }
         match self.lent {
             Some(Lent::Loan(place)) => trailer::put(LOAN, &place.to_be_bytes(), &mut out),
@@ -94,6 +101,7 @@ impl Onward {
                         rest = after;
                     }
                 }
+                (LOST, _) => onward.lost = number.unwrap_or(0),
                 (ABROAD, _) => onward.is_from_abroad = true,
                 _ => {}
             }
@@ -132,6 +140,7 @@ mod tests {
             is_from_abroad: true,
             upward: Some(upward),
             lent: Some(Lent::Receipt(7)),
+            lost: 9,
         };
         let bytes = onward.append_to(record.encode());
         assert_eq!(Onward::of(&bytes), onward);

@@ -100,7 +100,10 @@ impl Planner {
         extent.position = extent.position.or_else(|| shared.places.position_of(leaf));
         self.find(message, leaf, Origin::Here, extent, Audience::Nobody);
         let mut matches = std::mem::take(&mut self.matches);
-        let is_served = |group: &str| upward.groups.iter().any(|served| &**served == group);
+        let is_notice = self.onward.as_ref().is_some_and(|onward| onward.lost > 0);
+        // No group is told of losses.
+        let is_served =
+            |group: &str| is_notice || upward.groups.iter().any(|served| &**served == group);
         let is_due = |group: &TopicFilter| {
             !is_served(group.as_str()) && !FilterParts::of(group.as_str()).is_local()
         };
@@ -120,7 +123,7 @@ impl Planner {
         let mut queues = shared.work.of_topic(message.topic.as_str());
         queues.retain(|queue| !is_served(queue.share_group.as_str()));
         self.collector.collect((message, &queues), (&shared, now), batch, plan);
-        if message.qos != QoS::AtMostOnce {
+        if message.qos != QoS::AtMostOnce && !is_notice {
             let plain = matches.remotes.iter().filter(|remote| remote.targets.plain);
             let sent = plain.map(|remote| remote.node).chain([leaf]).collect();
             let here = matches.locals.iter().filter_map(|found| found.share.as_deref());

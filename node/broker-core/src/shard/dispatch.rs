@@ -118,6 +118,7 @@ impl Shard {
             ToShard::FencePassed(upto) => super::handover::fence::passed(self, upto, now),
             ToShard::Lease(client, mail) => super::handover::leases::take(self, &client, mail, now),
             ToShard::Exclusive(answer) => consent::take_answer(self, Subject::Exclusive, &answer),
+            ToShard::Lost(no, count) => super::queue::losses::add(self, no, count, now),
             ToShard::QueuesChanged => membership::review_all(self, now),
             ToShard::Offer(offer) => workers::send::take_offer(self, *offer, now),
             ToShard::Things(step) => things::commit(self, *step, now),

@@ -311,6 +311,15 @@ fn an_input_that_is_not_stored_makes_its_window_incomplete_after_a_crash() {
 }
 
 #[test]
+fn a_window_whose_sum_overflows_fails() {
+    let query = query("SELECT avg(a) AS mean FROM 't' GROUP BY tumbling('1s')");
+    for number in [1e308, 1e308, 1.0] {
+        query.run(&crate::Map::from_iter([("a".into(), Value::Float(number))]), NOW).unwrap();
+    }
+    assert!(matches!(query.close(NOW + 1_000)[..], [Err(_)]));
+}
+
+#[test]
 fn a_window_ahead_of_the_clock_is_incomplete_if_another_statement_has_had_a_part() {
     let sql = "SELECT count(*) AS n, window_incomplete AS lacks FROM 't' \
                GROUP BY tumbling('1s') WITH (time = at, lateness = '1s')";

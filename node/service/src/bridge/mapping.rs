@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use verge_access::readable::filters::covers;
 use verge_broker_types::filter::Prefixed;
 use verge_config::dataflow::{BridgeSection, Remap};
 use verge_model::UnixMillis;
@@ -65,13 +66,29 @@ pub(super) struct Outgoing {
     pub(super) made_at: UnixMillis,
 }
 
+/// A broker may send a message once for each filter that matches it.
+fn without_covered(filters: &[String]) -> Vec<String> {
+    // A leading wildcard matches no `$` topic, and no prefix of a subscription.
+    let includes = |outer: &String, inner: &String| {
+        covers(outer, inner) && outer.starts_with('$') == inner.starts_with('$')
+    };
+    let mut kept = Vec::<String>::new();
+    for filter in filters {
+        if !kept.iter().any(|outer| includes(outer, filter)) {
+            kept.retain(|inner| !includes(filter, inner));
+            kept.push(filter.clone());
+        }
+    }
+    kept
+}
+
 impl Mapping {
     pub(super) fn new(section: &BridgeSection) -> Result<Self, String> {
         Ok(Self {
             outgoing: Publisher::compile_for_bridge(&section.outgoing())?,
             topic: Template::parse(&section.topic)?,
             incoming: Publisher::compile_for_bridge(&section.incoming())?,
-            filters: section.subscribe.clone(),
+            filters: without_covered(&section.subscribe),
             remote_prefix: section.remote_prefix.clone(),
             remap: section.remap.clone(),
         })
@@ -203,6 +220,12 @@ mod tests {
         let message = Message { topic: topic.into(), ..<_>::default() };
         let made = Mapping::new(section).unwrap().inward((message, QoS::AtLeastOnce));
         made.ok().map(|(it, _)| it.topic.as_str().to_owned())
+    }
+
+    #[test]
+    fn a_filter_within_another_is_left_out() {
+        let filters = ["a/+", "#", "b", "$aws/x", "$share/g/a"].map(String::from);
+        assert_eq!(without_covered(&filters), ["#", "$aws/x", "$share/g/a"]);
     }
 
     #[test]

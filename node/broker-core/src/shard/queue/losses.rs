@@ -1,12 +1,26 @@
-//! Counts the messages that a session's queue has dropped, for its client's next CONNACK.
+//! Counts the messages that were dropped for a session, for its client's next CONNACK.
 //!
 //! The count is stored, and follows the header of a session that moves.
 
+use verge_model::Now;
 use verge_storage::internal::meta::DROPPED;
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, Op, Store};
 
+use crate::shard::Shard;
+use crate::shard::api::SessionNo;
 use crate::shard::session::Session;
+
+/// Adds those that [another node](crate::loss_notices) has dropped.
+#[cold]
+pub(in crate::shard) fn add(shard: &mut Shard, no: SessionNo, count: u64, now: Now) {
+    if shard.wakes_for(no, now)
+        && let Some(session) = shard.sessions.get_mut(&no)
+    {
+        session.count_losses(count, &mut shard.turn.batch);
+        shard.turn.promise(shard.config.promise);
+    }
+}
 
 impl Session {
     fn losses_key(&self) -> KeyBuf {

@@ -23,7 +23,7 @@ pub(super) mod backpressure;
 pub(super) mod cleanup;
 pub(super) mod expiry;
 pub(super) mod give_way;
-mod losses;
+pub(super) mod losses;
 pub(super) mod overflow;
 pub(super) mod paging;
 pub(super) mod prefetch;

@@ -59,15 +59,18 @@ pub(super) fn write(
 
 fn login_2025(from: &mut Reader<'_>, json: &mut Json) -> Option<()> {
     layout::write(&[SEQ, ICCID], from, json)?;
-    let counts = from.counted(1)?;
-    json.key("BmsNum").number(counts.len());
+    // 0xFE is "abnormal" and 0xFF "invalid": nothing follows such a count.
+    let known = |count: u32| if count < 0xFE { count } else { 0 };
+    let systems = from.number(1)?;
+    let counts = from.bytes(known(systems) as usize)?;
+    json.key("BmsNum").number(systems);
     json.key("BatteryPackCounts").begin_array();
     counts.iter().for_each(|count| json.number(*count));
     json.end_array();
     json.key("BatteryPackEncodings").begin_array();
     for count in counts {
         let code = |json: &mut Json| gbk(from.bytes(PACK_CODE_BYTES)?).map(|code| json.text(&code));
-        list((*count).into(), json, code)?;
+        list(known((*count).into()), json, code)?;
     }
     json.end_array();
     Some(())

@@ -330,6 +330,18 @@ mod tests {
     }
 
     #[test]
+    fn a_login_with_invalid_counts_of_batteries_is_decoded() {
+        for counts in [&[0xFF][..], &[1, 0xFE]] {
+            let body = [&[0, 1][..], &[b'1'; 20], counts].concat();
+            let login = frame(Edition::Of2025, VEHICLE_LOGIN, REQUEST, &body);
+            let reading = logged_in(Edition::Of2025).read(&login, NOW);
+            let json: serde_json::Value =
+                serde_json::from_slice(&reading.reports[0].payload).unwrap();
+            assert_eq!(json["Data"]["BmsNum"], counts[0]);
+        }
+    }
+
+    #[test]
     fn a_position_is_read_behind_an_invalid_count_and_a_makers_block() {
         let alarm = [7, 3, 0, 0, 0, 2, 0, 0xFE, 0xFF, 0];
         let location =
