@@ -194,7 +194,7 @@ impl Hub {
             false => self.drop_owed_elsewhere(&mut plan, routes, now),
         };
         if lost > 0 {
-            self.tell_losses(&mut plan, Some(lost).filter(|_| !again));
+            self.tell_losses(&mut plan, (!again).then_some(lost));
         }
         if self.second_copies.is_some() && !again {
             self.drop_second_copies(&mut plan, now);
