@@ -194,7 +194,7 @@ impl Hub {
             false => self.drop_owed_elsewhere(&mut plan, routes, now),
         };
         if lost > 0 {
-            self.tell_losses(&mut plan, (!again).then_some(lost));
+            tell_losses(self, &mut plan, (!again).then_some(lost));
         }
         if self.second_copies.is_some() && !again {
             self.drop_second_copies(&mut plan, now);
@@ -264,19 +264,6 @@ impl Hub {
         detours
     }
 
-    /// Turns the deliveries of a [notice](crate::loss_notices) into its count, unless that was told before.
-    #[cold]
-    fn tell_losses(&mut self, plan: &mut Plan, count: Option<u64>) {
-        for (shard, delivery) in plan.deliveries.drain(..) {
-            debts::delete_delivery(&delivery, &mut self.batch);
-            let is_owed = delivery.share.is_none() && delivery.qos != QoS::AtMostOnce;
-            if let Some(count) = count.filter(|_| is_owed) {
-                self.outputs
-                    .push_back(HubAction::Mail(shard, ToShard::Lost(delivery.session, count)));
-            }
-        }
-    }
-
     /// A group gets only one of the two.
     #[cold]
     fn drop_second_copies(&mut self, plan: &mut Plan, now: Now) {
@@ -304,6 +291,18 @@ impl Hub {
             self.durable.wills.push(id);
         }
         !first
+    }
+}
+
+/// Turns the deliveries of a [notice](crate::loss_notices) into its count, unless that was told before.
+#[cold]
+fn tell_losses(hub: &mut Hub, plan: &mut Plan, count: Option<u64>) {
+    for (shard, delivery) in plan.deliveries.drain(..) {
+        debts::delete_delivery(&delivery, &mut hub.batch);
+        let is_owed = delivery.share.is_none() && delivery.qos != QoS::AtMostOnce;
+        if let Some(count) = count.filter(|_| is_owed) {
+            hub.outputs.push_back(HubAction::Mail(shard, ToShard::Lost(delivery.session, count)));
+        }
     }
 }
 
