@@ -75,9 +75,6 @@ pub(crate) fn of(family: Family, cache: &Cache, config: &Config) -> Options {
     }
     let mut options = options(&table, config, memtable_part(family));
     if is_short_lived(family) {
-        options.set_max_compaction_bytes(compaction_bytes_max(config));
-        options.set_max_bytes_for_level_base(compaction_bytes_max(config) / 2);
-        options.set_target_file_size_base(compaction_bytes_max(config) / 16);
         options.set_level_zero_file_num_compaction_trigger(QUEUE_FILES);
     }
     if family == Family::Queue {
@@ -89,7 +86,7 @@ pub(crate) fn of(family: Family, cache: &Cache, config: &Config) -> Options {
     options
 }
 
-/// About the most that one compaction of a family of queues reads, and so the free space that it needs. Universal
+/// About the most that one compaction reads, and so the free space that it needs. Universal
 /// compaction would need as much as the whole backlog.
 pub(crate) fn compaction_bytes_max(config: &Config) -> u64 {
     config.memtables_bytes_max as u64 * QUEUE_FILES as u64
@@ -145,6 +142,9 @@ fn options(table: &BlockBasedOptions, config: &Config, memtable_part: usize) -> 
     options.set_bottommost_compression_type(config.profile.oldest());
     options.set_write_buffer_size(config.memtables_bytes_max / memtable_part);
     options.set_arena_block_size(ARENA_BLOCK_BYTES);
+    options.set_max_compaction_bytes(compaction_bytes_max(config));
+    options.set_max_bytes_for_level_base(compaction_bytes_max(config) / 2);
+    options.set_target_file_size_base(compaction_bytes_max(config) / 16);
     options
 }
 

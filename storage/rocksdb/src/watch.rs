@@ -97,7 +97,7 @@ impl RocksStore {
             }
         });
         let scarce = free < self.opening.config.reserve_bytes;
-        if scarce || self.queue_files() > free / FREE_PART {
+        if scarce || self.file_bytes(short_lived()) > free / FREE_PART {
             self.make_room(if scarce { ROOM_PART } else { 1 });
         }
     }
@@ -119,10 +119,9 @@ impl RocksStore {
         }
     }
 
-    /// Bytes of the files of rows that soon go.
-    fn queue_files(&self) -> u64 {
+    fn file_bytes(&self, families: impl IntoIterator<Item = Family>) -> u64 {
         let Ok(db) = self.db() else { return 0 };
-        short_lived().map(|of| number(&db, of, TOTAL_SST_FILES_SIZE)).sum()
+        families.into_iter().map(|of| number(&db, of, TOTAL_SST_FILES_SIZE)).sum()
     }
 
     /// Refuses or accepts by what is free.
@@ -131,7 +130,7 @@ impl RocksStore {
         let is_compacting =
             self.db().is_ok_and(|db| number(&db, Family::Queue, NUM_RUNNING_COMPACTIONS) > 0);
         let needed =
-            || self.queue_files().min(column_family::compaction_bytes_max(&self.opening.config));
+            || self.file_bytes(Family::ALL).min(column_family::compaction_bytes_max(&self.opening.config));
         let compaction_bytes = (!is_compacting).then(needed);
         self.health.space.note(Measure {
             free_bytes: free,
@@ -181,8 +180,10 @@ impl RocksStore {
                 for of in short_lived() {
                     db.compact_range_cf::<&[u8], &[u8]>(family(db, of), None, None);
                 }
-                let KeyRange { start, end } = KeyRange::prefix(meta::BACKFILL.prefix);
-                db.compact_range_cf(family(db, Family::Meta), Some(start), end);
+                for rows in [meta::BACKFILL, meta::DEAD_LETTERS, meta::WORK_QUEUES] {
+                    let KeyRange { start, end } = KeyRange::prefix(rows.prefix);
+                    db.compact_range_cf(family(db, Family::Meta), Some(start), end);
+                }
             });
             // It begins by writing memtables out, for which it waits behind a write that waits.
             while !compacting.is_finished() {
