@@ -55,6 +55,14 @@ fn told_losses(client: &Client) -> usize {
     told.map_or(0, |(_, count)| count.parse().unwrap())
 }
 
+/// Drops on the way are counted as the backlog arrives, some before the client connects and some after.
+fn told_now_and_next(client: &mut Client, node: &Node) -> usize {
+    let told_now = told_losses(client);
+    client.disconnect();
+    client.connect(node.mqtt);
+    told_now + told_losses(client)
+}
+
 #[test]
 fn one_dead_subscriber_stops_no_node_and_is_told_what_it_has_lost() {
     let site = Site::new();
@@ -110,9 +118,7 @@ fn a_dead_regional_node_stops_no_unit() {
     let dropped = displaced(&unit);
     assert!(numbers.contains(&99_999_999) && numbers.len() > 500, "{}", numbers.len());
     assert_eq!(numbers.len() + dropped as usize, publisher.taken.len() + 2);
-    office.disconnect();
-    office.connect(region.mqtt);
-    assert_eq!(told_losses(&office), dropped as usize);
+    assert_eq!(told_now_and_next(&mut office, &region), dropped as usize);
 }
 
 #[test]
@@ -134,9 +140,7 @@ fn one_dead_unit_stops_no_regional_node() {
     let dropped = displaced(&region);
     assert!(numbers.contains(&99_999_999) && numbers.len() > 500, "{}", numbers.len());
     assert_eq!(numbers.len() + dropped as usize, publisher.taken.len() + 2);
-    car.disconnect();
-    car.connect(unit.mqtt);
-    assert_eq!(told_losses(&car), dropped as usize);
+    assert_eq!(told_now_and_next(&mut car, &unit), dropped as usize);
     region.balances();
 }
 
