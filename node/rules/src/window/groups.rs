@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Pane, Sample, Summary, Window};
@@ -152,7 +153,7 @@ impl Groups {
     /// The state for [`Self::restore`].
     pub(crate) fn save(&self) -> Vec<u8> {
         let panes =
-            self.panes.iter().map(|(key, all)| (key.clone(), all.iter().map(Pane::save).collect()));
+            self.panes.iter().map(|(key, all)| (key.clone().into(), all.iter().map(Pane::save).collect()));
         let saved: Saved = (self.closed, self.since, self.gaps.clone(), panes.collect());
         rmp_serde::to_vec(&saved).expect("numbers and bytes can be encoded")
     }
@@ -163,7 +164,7 @@ impl Groups {
         let mut this = Self { closed, since, gaps, ..Self::default() };
         for (key, panes) in saved {
             this.bytes += KEY_BYTES + key.len();
-            let all = this.panes.entry(key).or_default();
+            let all = this.panes.entry(key.into()).or_default();
             for pane in panes {
                 let pane = Pane::restore(window, pane)?;
                 this.bytes += pane.bytes();
@@ -198,7 +199,7 @@ impl Pane {
     pub(super) fn save(&self) -> SavedPane {
         let summaries =
             self.summaries.iter().map(|Summary(count, value)| (*count, Exact::of(value))).collect();
-        let row = self.row.iter().map(|(name, value)| (name.to_vec(), Exact::of(value))).collect();
+        let row = self.row.iter().map(|(name, value)| (name.clone(), Exact::of(value))).collect();
         (self.end, self.at, summaries, row)
     }
 
@@ -209,7 +210,7 @@ impl Pane {
         }
         let summaries =
             summaries.into_iter().map(|(count, value)| Summary(count, value.into())).collect();
-        let row = row.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        let row = row.into_iter().map(|(name, value)| (name, value.into())).collect();
         Ok(Self { end, at, summaries, row })
     }
 
@@ -234,10 +235,11 @@ fn held_by_map(map: &Map) -> usize {
     nodes + map.iter().map(|(key, it)| key.len() + held(it)).sum::<usize>()
 }
 
-pub(super) type SavedPane = (u64, u64, Vec<(u64, Exact)>, Vec<(Vec<u8>, Exact)>);
-type Saved = (u64, Option<u64>, BTreeSet<u64>, Vec<(Vec<u8>, Vec<SavedPane>)>);
+pub(super) type SavedPane = (u64, u64, Vec<(u64, Exact)>, Vec<(Bytes, Exact)>);
+type Saved = (u64, Option<u64>, BTreeSet<u64>, Vec<(Bytes, Vec<SavedPane>)>);
 
 /// A value as it is stored. Unlike a row in MessagePack, it keeps undefined and long integers.
+/// `742e8a18` has stored bytes as arrays of integers, which [`Bytes`] also reads.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Exact {
     Undefined,
@@ -245,9 +247,9 @@ pub(super) enum Exact {
     Bool(bool),
     Int(i128),
     Float(f64),
-    Str(Vec<u8>),
+    Str(Bytes),
     Array(Vec<Self>),
-    Map(Vec<(Vec<u8>, Self)>),
+    Map(Vec<(Bytes, Self)>),
 }
 
 impl Exact {
@@ -258,10 +260,10 @@ impl Exact {
             Value::Bool(it) => Self::Bool(*it),
             Value::Int(it) => Self::Int(*it),
             Value::Float(it) => Self::Float(*it),
-            Value::Str(it) => Self::Str(it.to_vec()),
+            Value::Str(text) => Self::Str(Bytes::copy_from_slice(text)),
             Value::Array(items) => Self::Array(items.iter().map(Self::of).collect()),
             Value::Map(map) => {
-                Self::Map(map.iter().map(|(key, it)| (key.to_vec(), Self::of(it))).collect())
+                Self::Map(map.iter().map(|(key, value)| (Bytes::copy_from_slice(key), Self::of(value))).collect())
             }
         }
     }
@@ -278,7 +280,7 @@ impl From<Exact> for Value {
             Exact::Str(it) => it.into(),
             Exact::Array(items) => items.into_iter().collect(),
             Exact::Map(entries) => {
-                entries.into_iter().map(|(key, it)| (key.into(), it.into())).collect::<Map>().into()
+                entries.into_iter().map(|(key, value)| (key, value.into())).collect::<Map>().into()
             }
         }
     }

@@ -10,6 +10,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::groups::{Groups, SavedPane};
@@ -19,6 +20,9 @@ use crate::value::Map;
 
 /// The changes of an epoch may have this many bytes, or as many as its snapshot, before the next begins.
 const EPOCH_BYTES_MIN: usize = 1 << 20;
+
+/// Room for the usual change.
+const CHANGE_BYTES: usize = 256;
 
 /// A start replaces all entries, so generations need only rise within a process.
 static GENERATIONS: AtomicU64 = AtomicU64::new(1);
@@ -36,8 +40,8 @@ pub enum Entry {
 #[derive(Serialize, Deserialize)]
 enum Change {
     /// The statement, and its [`Groups::save`].
-    Snapshot(String, Vec<u8>),
-    Input(Vec<u8>, SavedPane),
+    Snapshot(String, Bytes),
+    Input(Bytes, SavedPane),
     /// The pane that ends then has an input that is not stored.
     Gap(u64),
     Close(u64),
@@ -66,7 +70,8 @@ struct Journal {
 
 impl Journal {
     fn record(&mut self, change: &Change) -> Entry {
-        let value = rmp_serde::to_vec(change).expect("numbers and bytes can be encoded");
+        let mut value = Vec::with_capacity(CHANGE_BYTES);
+        rmp_serde::encode::write(&mut value, change).expect("numbers and bytes can be encoded");
         (self.sequence, self.bytes_left) =
             (self.sequence + 1, self.bytes_left.saturating_sub(value.len()));
         Entry::Put(key(&[self.generation, self.epoch, self.sequence]), value)
@@ -97,7 +102,7 @@ impl Windows {
         match &mut self.journal {
             Some(journal) if is_acknowledged => {
                 journal.last_end = journal.last_end.max(pane.end);
-                entries.push(journal.record(&Change::Input(key.clone(), pane.save())));
+                entries.push(journal.record(&Change::Input(key.clone().into(), pane.save())));
             }
             Some(journal) if journal.gap_end != pane.end => {
                 journal.gap_end = pane.end;
@@ -174,7 +179,7 @@ impl Windows {
         (journal.epoch, journal.last_end, journal.gap_end) =
             (journal.epoch + 1, self.groups.last_end(), 0);
         let bytes = saved.len().max(EPOCH_BYTES_MIN);
-        entries.push(journal.record(&Change::Snapshot(self.sql.clone(), saved)));
+        entries.push(journal.record(&Change::Snapshot(self.sql.clone(), saved.into())));
         journal.bytes_left = bytes;
     }
 
@@ -184,7 +189,7 @@ impl Windows {
             Change::Snapshot(_, saved) => self.groups = Groups::restore(window, &saved)?,
             Change::Input(key, pane) => {
                 // It has failed before too, and left the same gap.
-                let _ = self.groups.insert(window, key, Pane::restore(window, pane)?);
+                let _ = self.groups.insert(window, key.into(), Pane::restore(window, pane)?);
             }
             Change::Gap(end) => self.groups.note_gap(end),
             Change::Close(now) => drop(self.groups.close(window, now)),
