@@ -55,7 +55,7 @@ fn what_is_published_afterwards_reaches_other_nodes() {
         assert!(faults.cut_power(&mut a) > 0);
         a.start();
     }
-    until("it is said", || a.log().contains("lost the end of a log"));
+    until("it is said", || a.log().contains("the log for this peer has a gap"));
     assert!(!a.log().contains("older copy"), "{}", a.log());
 }
 

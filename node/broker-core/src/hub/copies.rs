@@ -210,7 +210,7 @@ impl Hub {
     /// This node or a peer has lost the end of a log between them. Changes of copies make sense only after all
     /// before them: so the buddy is told all again, and any other that it has none.
     pub(super) fn diverged(&mut self, peer: NodeKey, class: Class) {
-        tracing::warn!(%peer, %class, "this node or its peer has lost the end of a log between them, as by a power failure");
+        tracing::warn!(%peer, %class, "the log for this peer has a gap: messages were dropped while it was away, or either node has lost its last writes");
         if class != Class::Copies || Mutation::CopiesDiverge.is_on() {
             return;
         }
