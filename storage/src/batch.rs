@@ -118,6 +118,13 @@ impl Batch {
         self.ops.push(op);
     }
 
+    /// Takes the last write back if it is of this kind.
+    pub fn pop_if(&mut self, is_wanted: impl FnOnce(&Op) -> bool) -> Option<Op> {
+        let op = self.ops.pop_if(|op| is_wanted(op))?;
+        self.bytes -= op.bytes();
+        Some(op)
+    }
+
     /// Adds the writes of `other` after those here.
     pub fn extend(&mut self, other: Self) {
         self.bytes += other.bytes;

@@ -45,7 +45,7 @@ pub use self::schema::Schemas;
 pub use self::template::Template;
 pub use self::value::{Map, Value};
 pub use self::window::Closing;
-pub use self::window::journal::{Entry, statement_in};
+pub use self::window::journal::{Entry, is_next_change, statement_in};
 
 /// The result of parsing or evaluating. An error is one line for the operator.
 pub type Result<T> = std::result::Result<T, String>;

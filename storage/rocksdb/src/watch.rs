@@ -129,8 +129,10 @@ impl RocksStore {
         let reserve = self.opening.config.reserve_bytes;
         let is_compacting =
             self.db().is_ok_and(|db| number(&db, Family::Queue, NUM_RUNNING_COMPACTIONS) > 0);
-        let needed =
-            || self.file_bytes(Family::ALL).min(column_family::compaction_bytes_max(&self.opening.config));
+        let needed = || {
+            self.file_bytes(Family::ALL)
+                .min(column_family::compaction_bytes_max(&self.opening.config))
+        };
         let compaction_bytes = (!is_compacting).then(needed);
         self.health.space.note(Measure {
             free_bytes: free,

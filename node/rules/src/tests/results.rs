@@ -233,10 +233,15 @@ fn a_timestamp_of_messagepack_is_seconds() {
 
 /// Stores the entries, and gives a query what is stored then.
 fn replay(query: &Query, entries: Vec<crate::Entry>) {
-    let mut stored = std::collections::BTreeMap::new();
+    let mut stored = std::collections::BTreeMap::<Vec<u8>, Vec<u8>>::new();
     for entry in entries {
         match entry {
-            crate::Entry::Put(key, value) => drop(stored.insert(key, value)),
+            crate::Entry::Put(key, value) => {
+                let last =
+                    stored.last_entry().filter(|last| crate::is_next_change(last.key(), &key));
+                let earlier = last.map(|last| last.remove()).unwrap_or_default();
+                stored.insert(key, [earlier, value].concat());
+            }
             crate::Entry::DeletePrefix(prefix) => stored.retain(|key, _| !key.starts_with(&prefix)),
         }
     }

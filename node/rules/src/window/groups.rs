@@ -152,8 +152,10 @@ impl Groups {
 
     /// The state for [`Self::restore`].
     pub(crate) fn save(&self) -> Vec<u8> {
-        let panes =
-            self.panes.iter().map(|(key, all)| (key.clone().into(), all.iter().map(Pane::save).collect()));
+        let panes = self
+            .panes
+            .iter()
+            .map(|(key, all)| (key.clone().into(), all.iter().map(Pane::save).collect()));
         let saved: Saved = (self.closed, self.since, self.gaps.clone(), panes.collect());
         rmp_serde::to_vec(&saved).expect("numbers and bytes can be encoded")
     }
@@ -262,9 +264,11 @@ impl Exact {
             Value::Float(it) => Self::Float(*it),
             Value::Str(text) => Self::Str(Bytes::copy_from_slice(text)),
             Value::Array(items) => Self::Array(items.iter().map(Self::of).collect()),
-            Value::Map(map) => {
-                Self::Map(map.iter().map(|(key, value)| (Bytes::copy_from_slice(key), Self::of(value))).collect())
-            }
+            Value::Map(map) => Self::Map(
+                map.iter()
+                    .map(|(key, value)| (Bytes::copy_from_slice(key), Self::of(value)))
+                    .collect(),
+            ),
         }
     }
 }

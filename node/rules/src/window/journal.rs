@@ -36,7 +36,7 @@ pub enum Entry {
     DeletePrefix(Vec<u8>),
 }
 
-/// The value of a row. It is stored, so add variants only at the end.
+/// A row holds one or more of these. It is stored, so add variants only at the end.
 #[derive(Serialize, Deserialize)]
 enum Change {
     /// The statement, and its [`Groups::save`].
@@ -184,8 +184,16 @@ impl Windows {
     }
 
     /// Takes one stored row. They come in the order of their keys.
-    pub(crate) fn replay(&mut self, window: &Window, row: &[u8]) -> Result<()> {
-        match rmp_serde::from_slice(row).map_err(|error| error.to_string())? {
+    pub(crate) fn replay(&mut self, window: &Window, mut row: &[u8]) -> Result<()> {
+        while !row.is_empty() {
+            let change = rmp_serde::from_read(&mut row).map_err(|error| error.to_string())?;
+            self.repeat(window, change)?;
+        }
+        Ok(())
+    }
+
+    fn repeat(&mut self, window: &Window, change: Change) -> Result<()> {
+        match change {
             Change::Snapshot(_, saved) => self.groups = Groups::restore(window, &saved)?,
             Change::Input(key, pane) => {
                 // It has failed before too, and left the same gap.
@@ -213,6 +221,17 @@ pub(crate) struct Input {
     pub(crate) row: Map,
     pub(crate) now: u64,
     pub(crate) is_acknowledged: bool,
+}
+
+/// Whether no change lies between those with these keys. One row, under the later key, may then hold both values.
+#[must_use]
+pub fn is_next_change(earlier: &[u8], later: &[u8]) -> bool {
+    let (Some(earlier), Some(later)) = (earlier.split_last_chunk(), later.split_last_chunk())
+    else {
+        return false;
+    };
+    earlier.0 == later.0
+        && u64::from_be_bytes(*earlier.1).checked_add(1) == Some(u64::from_be_bytes(*later.1))
 }
 
 /// The statement that a stored row and those after it are of, if it names one.
