@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use verge_mesh_proto::LinkKind;
 
-use crate::LinkKind;
 use crate::congestion::ShortQueues;
 use crate::identity::MeshIdentity;
 use crate::lanes::LANES_PER_LINK;

@@ -4,9 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use verge_mesh_proto::{Lane, LinkKind};
 use verge_model::{NodeId, NodeKey};
 
-use crate::{FRAME_BYTES_MAX, Lane, LinkKind};
+use crate::FRAME_BYTES_MAX;
 
 /// Something that happened on the links.
 ///

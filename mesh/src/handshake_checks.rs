@@ -2,7 +2,6 @@
 
 /// Implements the checks of a handshake's signature: `by` another verifier, or `with` a set of
 /// algorithms, which also serves version 1 certificates. Both are fields of `self`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! handshake_checks {
     ($how:ident $($field:ident).+) => {

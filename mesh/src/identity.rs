@@ -221,7 +221,7 @@ impl MeshIdentity {
     #[must_use]
     pub fn mesh_fingerprint(&self) -> u64 {
         let keys = self.roots.roots.iter().map(|root| root.subject_public_key_info.iter().copied());
-        keys.map(verge_model::internal::hash::fnv1a).min().unwrap_or_default()
+        keys.map(verge_model::hash::fnv1a).min().unwrap_or_default()
     }
 
     /// The revocation check of the mesh. Changes to it apply to new links at once.

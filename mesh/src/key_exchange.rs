@@ -22,7 +22,6 @@ thread_local! {
 ///
 /// # Errors
 /// Those of `build`.
-#[doc(hidden)]
 pub fn server_config_with<E>(
     build: impl FnOnce(Arc<CryptoProvider>) -> Result<ServerConfig, E>,
 ) -> Result<ServerConfig, E> {

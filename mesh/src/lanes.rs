@@ -1,6 +1,6 @@
 //! Maps each lane to its link, its number on the wire and its priority.
 
-use crate::{Lane, LinkKind};
+use verge_mesh_proto::{Lane, LinkKind};
 
 /// Lanes of one link.
 pub(crate) const LANES_PER_LINK: usize = 2;

@@ -47,14 +47,11 @@ pub use config::{
 };
 pub use event::{BindError, DatagramError, LinkEvent, SendError};
 pub use identity::{IdentityError, IdentityFiles, MeshIdentity};
-#[doc(hidden)]
 pub use key_exchange::server_config_with;
 pub use links::{IdentitySource, LaneInfo, LinkEvents, LinkInfo, Links};
-#[doc(hidden)]
 pub use links::{LinkLoop, Wanted};
 pub use peer::PeerCertError;
 pub use quic::Traffic;
 pub use signing::{Signer, valid_from};
 pub use stats::{LaneCount, LinkStats};
 pub use tls::{ALPN_BULK, ALPN_FAST, provider};
-pub use verge_mesh_proto::{Lane, LinkKind};

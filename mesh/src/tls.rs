@@ -7,9 +7,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::kx_group;
 use rustls::server::NoServerSessionStorage;
 use rustls::version::TLS13;
-use verge_mesh_proto::WIRE_VERSION;
+use verge_mesh_proto::{LinkKind, WIRE_VERSION};
 
-use crate::LinkKind;
 use crate::identity::MeshIdentity;
 use crate::key_exchange::{dialling_provider, server_config_with};
 use crate::verifier::PeerVerifier;

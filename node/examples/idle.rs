@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::sleep;
-use verge::client::net::ConnectOptions;
-use verge::client::tls::TlsOptions;
-use verge::client::{Address, ClientSession, Connection, SessionOptions};
+use verge_client::net::ConnectOptions;
+use verge_client::tls::TlsOptions;
+use verge_client::{Address, ClientSession, Connection, SessionOptions};
 use verge_mqtt_proto::ProtocolVersion;
 
 /// Handshakes under way at once: fewer than make a node ask for address validation.

@@ -24,19 +24,19 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 use verge_broker_core::hub::Hub;
+use verge_broker_core::mail::Mail;
 use verge_broker_core::realms::Realms;
 use verge_broker_core::shard::Shard;
-use verge_broker_core::shard::api::{Mail, ShardIndex};
 use verge_broker_core::shared::NodeShared;
 use verge_broker_core::topic_policy::RuleError;
-use verge_config::internal::Configuration;
+use verge_broker_types::ids::ShardIndex;
 use verge_config::{Config, ConfigError};
 use verge_mesh::Links;
 use verge_mesh_proto::MeshCore;
 use verge_runtime::clock::{self, Clock, rfc3339};
-pub use verge_runtime::command::environment;
 use verge_runtime::descriptors;
 use verge_runtime::private::Readers;
+use verge_service::access::users_file::UsersFileError;
 use verge_service::admin::remote::Remote;
 use verge_service::admin::server::{AdminError, AdminServer};
 use verge_service::fleet::{Fleet, FleetError, Managed};
@@ -51,7 +51,7 @@ use self::clients::Clients;
 use self::security::Security;
 use self::signals::Signals;
 use self::threads::Threads;
-use crate::access::users::{PasswordThreads, UsersFileError, load_salt_secret};
+use crate::access::users::{PasswordThreads, load_salt_secret};
 use crate::access::{Access, AccessRuntime};
 use crate::admin::dashboard::Dashboard;
 pub use crate::admin::drain::Wanted;
@@ -130,7 +130,7 @@ pub enum StartError {
 
 /// A node that serves.
 pub struct Node {
-    config: Configuration,
+    config: Config,
     listeners: Arc<Listeners>,
     mesh_addr: Option<SocketAddr>,
     admin_addr: SocketAddr,
@@ -168,33 +168,23 @@ impl Node {
     ///
     /// # Errors
     /// What is in the way, in one line.
-    pub fn start(config: Config, source: Source, give_back: fn()) -> Result<Self, StartError> {
-        Self::start_managed(
-            Arc::new(Managed::fixed(&config)),
-            config.into(),
-            crate::reload::with_defaults(source),
-            give_back,
-        )
-    }
-
-    /// Starts a node that also takes configuration from the mesh.
-    pub(crate) fn start_managed(
+    pub fn start(
         managed: Arc<Managed>,
-        config: Configuration,
-        source: crate::reload::Reread,
+        config: Config,
+        source: Source,
         give_back: fn(),
     ) -> Result<Self, StartError> {
-        let config = Configuration { config: resolve_own(config.config)?, ..config };
+        let config = resolve_own(config)?;
         let clock = Clock::start();
         let open_files_max = descriptors::prepare(config.sockets_max());
         let id = &config.node.id;
         let admin_server = AdminServer::bind(config.admin.listen)?;
         let admin_server = admin_server.secured(&config).map_err(StartError::Access)?;
         let (mut listeners, live) = Listener::bind_all(&config)?;
-        for (listener, (section, added)) in listeners.iter().zip(config.client_listeners()) {
-            listener.set_terminals(section, &added.terminals, &config);
+        for (listener, section) in listeners.iter().zip(&config.listeners) {
+            listener.set_terminals(section, &config);
         }
-        let (admin_server, live) = public::secure(admin_server, live, &config)?;
+        let admin_server = public::secure(admin_server, live.as_ref(), &config)?;
         let urls: Vec<Arc<str>> = listeners.iter().map(|listener| listener.url().clone()).collect();
         let file_server = FileServer::bind(&config, live.as_ref())
             .map_err(|it| StartError::Access(it.to_string()))?;
@@ -232,7 +222,7 @@ impl Node {
             .with_shared(extensions::shared(&config, rand::random()))
             .with_extensions(extensions::extensions(&config, settings::shard_count(&config))?)
             .with_storage(Arc::clone(store.health()))
-            .with_memory(memory::ceiling(config.node.memory_bytes_max))
+            .with_memory(verge_config::memory::ceiling(config.node.memory_bytes_max))
             .with_retained(settings::retained(&config))
             .with_realms(Realms::open(&config.realms, &*store, identity.incarnation)?)
             .with_store(Arc::clone(&store) as Arc<dyn Store>)
@@ -241,21 +231,19 @@ impl Node {
         let hub = HubMailbox::default();
         let topology = leaves::Setup::prepare(&config, &shared, (&access, &hub), &*store)
             .map_err(|error| StartError::Access(error.to_string()))?;
-        shared.realms.set_usage_interval(config.added.usage.interval());
+        shared.realms.set_usage_interval(config.usage.interval());
         shared.subscribers().configure(extensions::subscribers(&config));
         shared.failed_logins.set_delay_max(config.auth.failure_delay_max.0.0);
         shared.places.set_node_range(config.v2x.node_range_m);
         stored_settings.iter().for_each(|it| shared.apply_queue_setting(it));
-        shared
-            .allow_keep_alive_changes(config.added.session.keep_alive_set_secs_max().unwrap_or(0));
+        shared.allow_keep_alive_changes(config.session.keep_alive_set_secs_max().unwrap_or(0));
         if !config.redirects_all_at_shutdown() {
             shared.redirect_only_steered();
         }
         let shared = Arc::new(shared);
         let things = things::ThingThread::open(&config, &shared, &stored_settings)?;
         let trusted = (Arc::clone(&security.issuers), Arc::clone(&shared.grants));
-        let fleet =
-            Fleet::open_with(managed, &config, trusted, &stored_settings).map_err(of_fleet)?;
+        let fleet = Fleet::open(managed, &config, trusted, &stored_settings).map_err(of_fleet)?;
         if let Some(check) = live.as_ref().and_then(|it| it.revocation()) {
             check.keep(&fleet.revocation_lists());
         }
@@ -383,11 +371,10 @@ impl Node {
             view: Arc::clone(&view),
             alarm: alarm.clone(),
         };
-        let (thread, links) = crate::mesh::spawn_with_sinks(
+        let (thread, links) = crate::mesh::spawn(
             mesh,
             Some(config.mesh.clone()),
             security.sinks(&rules, &functions, (Arc::clone(&fleet), Arc::clone(&files))),
-            &config.added.uplink,
         )?;
         let mesh_addr = links.as_ref().map(Links::local_addr);
         threads.mesh = Some(thread);
@@ -444,7 +431,7 @@ impl Node {
             fleet: Arc::clone(&fleet),
         };
         let doorman = doors.doorman.clone();
-        let listeners = Listeners::start_with(config.clone(), source, doors, listeners, live);
+        let listeners = Listeners::start(config.clone(), source, doors, listeners, live);
         #[cfg(feature = "signatures")]
         let listeners = listeners.with_signatures(signatures);
         let listeners = Arc::new(

@@ -7,7 +7,7 @@ use std::thread::{Builder, JoinHandle};
 use tokio::sync::watch;
 use verge_runtime::idle::Pace;
 use verge_runtime::thread::on_this_thread;
-pub use verge_service::disk::LOOK_EVERY;
+use verge_service::disk::LOOK_EVERY;
 use verge_storage_rocksdb::RocksStore;
 
 use crate::alarm::Alarm;

@@ -23,8 +23,6 @@
 //! | [`access`], [`rules`], [`uplink`] | access control; SQL rules; rows for the cloud tier |
 //! | [`disk`], [`memory`], `packet_trace` | monitors |
 //! | [`mailbox`], `tls`, `alarm`, `payload` | what threads share |
-//!
-//! The re-exports keep the paths of earlier releases.
 
 pub mod access;
 pub mod admin;
@@ -49,13 +47,4 @@ pub mod shard;
 mod signatures;
 pub mod sys;
 mod tls;
-pub mod tools;
 pub mod uplink;
-
-pub use verge_config as config;
-pub use verge_runtime::{clock, descriptors, systemd};
-pub use verge_service::{backup, telemetry};
-pub use verge_tools::{bench, demo};
-
-pub use self::tools::client;
-pub use crate::access::users as authn;

@@ -8,11 +8,10 @@ pub(crate) mod hub;
 pub(crate) mod shard;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use parking_lot::{Mutex, MutexGuard};
-use verge_broker_core::internal::ToShard;
 
 /// Mail for the hub that waits to be read; a turn reads all of it, so this is what may arrive during
 /// the longest turn.
@@ -31,39 +30,13 @@ pub trait Weigh {
     fn weight(&self) -> usize;
 }
 
-/// Mail of a released type, or of the program's own. A mailbox keeps both in one order.
+/// A mailbox for mail `M` and completions `C`.
 #[derive(Debug)]
-pub(crate) enum Piece<M, Own> {
-    Released(M),
-    Own(Own),
-}
-
-impl<M: Weigh, Own: Weigh> Weigh for Piece<M, Own> {
-    fn weight(&self) -> usize {
-        match self {
-            Self::Released(mail) => mail.weight(),
-            Self::Own(mail) => mail.weight(),
-        }
-    }
-}
-
-/// A mailbox for mail `M` and completions `C`. `Own` is internal.
-#[derive(Debug)]
-pub struct Mailbox<M, C, Own = ToShard> {
+pub struct Mailbox<M, C> {
     // Held while queues are swapped or appended to, never while mail is handled.
-    inner: Arc<Mutex<Inner<Piece<M, Own>, C>>>,
+    inner: Arc<Mutex<Inner<M, C>>>,
     /// What may wait in it, by weight; the last piece may pass it.
     max: usize,
-    /// Converts own mail for a reader that knows only `M`.
-    front: Arc<OnceLock<Front<M, Own>>>,
-}
-
-struct Front<M, Own>(Box<dyn Fn(Own) -> Option<M> + Send + Sync>);
-
-impl<M, Own> std::fmt::Debug for Front<M, Own> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Front")
-    }
 }
 
 #[derive(Debug)]
@@ -78,57 +51,21 @@ impl<M: Weigh, C> Mailbox<M, C> {
     /// An empty mailbox for mail of this weight. Clones are the same one.
     #[must_use]
     pub fn new(max: usize) -> Self {
-        Self::with_room(max)
-    }
-
-    pub(crate) fn set_front(&self, convert: impl Fn(ToShard) -> Option<M> + Send + Sync + 'static) {
-        self.front.get_or_init(|| Front(Box::new(convert)));
-    }
-
-    /// Takes everything, into queues that are empty. What comes later wakes the reader's task.
-    pub fn take(
-        &self,
-        cx: &mut Context<'_>,
-        mail: &mut VecDeque<M>,
-        completions: &mut VecDeque<C>,
-    ) {
-        let mut pieces = VecDeque::new();
-        self.take_pieces(cx, &mut pieces, completions);
-        mail.extend(pieces.into_iter().filter_map(|piece| match piece {
-            Piece::Released(mail) => Some(mail),
-            Piece::Own(mail) => self.front.get().and_then(|Front(convert)| convert(mail)),
-        }));
-    }
-}
-
-impl<M: Weigh, C, Own: Weigh> Mailbox<M, C, Own> {
-    pub(crate) fn with_room(max: usize) -> Self {
         let inner =
             Inner { mail: VecDeque::new(), weight: 0, completions: VecDeque::new(), reader: None };
-        Self { inner: Arc::new(Mutex::new(inner)), max, front: Arc::default() }
+        Self { inner: Arc::new(Mutex::new(inner)), max }
     }
 
     /// Moves mail from the front of `mail` into the box while there is room. What remains in `mail`
     /// found none.
     #[inline]
     pub fn put_all(&self, mail: &mut VecDeque<M>) {
-        self.fill(mail, Piece::Released);
-    }
-
-    /// The same for mail of both kinds.
-    #[inline]
-    pub(crate) fn put_pieces(&self, mail: &mut VecDeque<Piece<M, Own>>) {
-        self.fill(mail, |piece| piece);
-    }
-
-    #[inline]
-    fn fill<T>(&self, mail: &mut VecDeque<T>, wrap: impl Fn(T) -> Piece<M, Own>) {
         if mail.is_empty() {
             return;
         }
         let mut inner = self.inner.lock();
         while inner.weight < self.max
-            && let Some(piece) = mail.pop_front().map(&wrap)
+            && let Some(piece) = mail.pop_front()
         {
             inner.weight += piece.weight();
             inner.mail.push_back(piece);
@@ -136,18 +73,8 @@ impl<M: Weigh, C, Own: Weigh> Mailbox<M, C, Own> {
         wake(inner);
     }
 
-    /// Puts one piece of mail, whether or not there is room: for the few that are sent by the
-    /// process itself.
+    /// Puts one piece of mail, whether or not there is room. Its sender bounds such mail.
     pub fn put(&self, mail: M) {
-        self.put_piece(Piece::Released(mail));
-    }
-
-    /// The same for the program's own mail, which its sender bounds.
-    pub(crate) fn send(&self, mail: Own) {
-        self.put_piece(Piece::Own(mail));
-    }
-
-    fn put_piece(&self, mail: Piece<M, Own>) {
         let mut inner = self.inner.lock();
         inner.weight += mail.weight();
         inner.mail.push_back(mail);
@@ -185,10 +112,10 @@ impl<M: Weigh, C, Own: Weigh> Mailbox<M, C, Own> {
     }
 
     /// Takes everything, into queues that are empty. What comes later wakes the reader's task.
-    pub(crate) fn take_pieces(
+    pub fn take(
         &self,
         cx: &mut Context<'_>,
-        mail: &mut VecDeque<Piece<M, Own>>,
+        mail: &mut VecDeque<M>,
         completions: &mut VecDeque<C>,
     ) {
         debug_assert!(mail.is_empty() && completions.is_empty());
@@ -212,9 +139,9 @@ fn wake<M, C>(mut inner: MutexGuard<'_, Inner<M, C>>) {
     }
 }
 
-impl<M, C, Own> Clone for Mailbox<M, C, Own> {
+impl<M, C> Clone for Mailbox<M, C> {
     fn clone(&self) -> Self {
-        Self { inner: Arc::clone(&self.inner), max: self.max, front: Arc::clone(&self.front) }
+        Self { inner: Arc::clone(&self.inner), max: self.max }
     }
 }
 

@@ -4,8 +4,7 @@ pub mod watch;
 
 use std::time::Duration;
 
-use verge_broker_core::memory::Memory;
-pub use verge_config::memory::{CEILING_BYTES_LEAST, Shares, ceiling};
+use verge_broker_types::memory::Memory;
 use verge_runtime::memory::used;
 
 /// How often it is looked at, at least.

@@ -1,7 +1,6 @@
 //! Finds what would keep a node from starting, without binding a port or opening its store.
 
 use verge_config::Config;
-use verge_config::internal::Configuration;
 use verge_service::admin::guard::Rules;
 use verge_service::fleet::unreadable_files;
 use verge_service::mesh::links::identity_anew;
@@ -37,7 +36,7 @@ pub(crate) fn problems(config: &Config) -> Vec<String> {
 }
 
 /// The same, with rules that miss whom they mean, and what would keep vehicles from being sent to the node.
-pub(crate) fn problems_and_advice(config: &Configuration) -> Vec<String> {
+pub(crate) fn problems_and_advice(config: &Config) -> Vec<String> {
     let material = config.uses_tls().then(|| Material::load(&config.tls));
     let names = material.iter().flatten().next().map(Material::names);
     let mut lines = problems(config);

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use verge_broker_core::shard::api::ShardIndex;
-use verge_config::internal::Configuration;
+use verge_broker_core::mail::HubMail;
+use verge_broker_types::ids::ShardIndex;
 use verge_config::{Config, ConfigError};
 use verge_mesh::Links;
 use verge_mesh::pem::expiry::{self, Expiry};
@@ -32,7 +32,6 @@ use crate::listener::{Doorman, ListenError, Listener, Opening, Stop};
 use crate::mailbox::hub::HubMailbox;
 use crate::radio;
 use crate::tls::live::{Live, Material};
-use verge_broker_core::internal::ToHub;
 
 /// Listeners that wait for their shard's thread to serve them; far more than a node has.
 pub(crate) const OPENINGS_MAX: usize = 256;
@@ -40,17 +39,10 @@ pub(crate) const OPENINGS_MAX: usize = 256;
 /// Reads the configuration again, from where it was read at the start.
 pub type Source = Box<dyn Fn() -> Result<Config, ConfigError> + Send + Sync>;
 
-/// The same with the added keys.
-pub(crate) type Reread = Box<dyn Fn() -> Result<Configuration, ConfigError> + Send + Sync>;
-
-pub(crate) fn with_defaults(source: Source) -> Reread {
-    Box::new(move || source().map(Configuration::from))
-}
-
 /// Checks the configuration that is about to be in effect, given its changed keys. Returns what gives
 /// its log level, limits and topic rules to the node's parts.
 pub(crate) type Tuner =
-    Box<dyn Fn(&Configuration, &[String]) -> Result<Box<dyn FnOnce()>, ConfigError> + Send>;
+    Box<dyn Fn(&Config, &[String]) -> Result<Box<dyn FnOnce()>, ConfigError> + Send>;
 
 /// What a reload did.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, utoipa::ToSchema)]
@@ -79,7 +71,7 @@ pub enum ReloadError {
 }
 
 /// What listeners are started with.
-pub struct Doors {
+pub(crate) struct Doors {
     /// By shard: where its thread takes listeners to serve.
     pub openings: Vec<mpsc::Sender<Opening>>,
     /// The doorman of all, as of shard 0.
@@ -89,7 +81,7 @@ pub struct Doors {
 /// The listeners of a node.
 pub struct Listeners {
     doors: Doors,
-    source: Reread,
+    source: Source,
     fleet: Option<Arc<Fleet>>,
     files: Option<Arc<FileService>>,
     radios: Arc<[radio::Counts]>,
@@ -99,7 +91,7 @@ pub struct Listeners {
 
 struct State {
     /// As it is in effect.
-    config: Configuration,
+    config: Config,
     live: Option<Arc<Live>>,
     serving: Vec<Serving>,
     /// Where the mesh's certificates are used, if there is a mesh.
@@ -128,21 +120,9 @@ struct Serving {
 impl Listeners {
     /// Serves what was opened for `config`.
     #[must_use]
-    pub fn start(
+    pub(crate) fn start(
         config: Config,
         source: Source,
-        doors: Doors,
-        opened: Vec<Listener>,
-        live: Option<Arc<Live>>,
-    ) -> Self {
-        Self::start_with(config.into(), with_defaults(source), doors, opened, live)
-    }
-
-    /// Serves what was opened for `config`.
-    #[must_use]
-    pub(crate) fn start_with(
-        config: Configuration,
-        source: Reread,
         doors: Doors,
         opened: Vec<Listener>,
         live: Option<Arc<Live>>,
@@ -223,7 +203,7 @@ impl Listeners {
     }
 
     /// The configuration in effect.
-    pub(crate) fn config(&self) -> Configuration {
+    pub(crate) fn config(&self) -> Config {
         self.state.lock().config.clone()
     }
 
@@ -358,7 +338,7 @@ impl Listeners {
 
     pub(crate) fn apply(
         &self,
-        wanted: Result<Configuration, ConfigError>,
+        wanted: Result<Config, ConfigError>,
     ) -> Result<Reloaded, ReloadError> {
         let outcome = wanted.map_err(ReloadError::from).and_then(|wanted| {
             let mut state = self.state.lock();
@@ -403,7 +383,7 @@ impl State {
             (self.live.as_ref().map(|it| it.names()), shared.grants.get(shared.node));
         let advertiser = Advertiser { config: &self.config, names, grant };
         if shared.places.set_own_listeners(advertiser.listeners(&Vec::from_iter(bound))) {
-            hub.send(ToHub::Advertise);
+            hub.send(HubMail::Advertise);
         }
         let problems = advertiser.problems();
         let new = problems.iter().filter(|it| !self.address_problems.contains(it));
@@ -418,7 +398,7 @@ impl State {
         self.live.as_deref().filter(|_| has_tls).map(Live::expiries).unwrap_or_default()
     }
 
-    fn reload(&mut self, wanted: Configuration, doors: &Doors) -> Result<Reloaded, ReloadError> {
+    fn reload(&mut self, wanted: Config, doors: &Doors) -> Result<Reloaded, ReloadError> {
         let (taken, waiting): (Vec<String>, Vec<String>) = self
             .config
             .differences(&wanted)
@@ -470,16 +450,16 @@ impl State {
         let mut left: Vec<usize> = (0..self.serving.len()).collect();
         let (mut kept, mut opened) = (Vec::new(), Vec::new());
         let mut added = Vec::new();
-        for (section, more) in wanted.client_listeners() {
+        for section in &wanted.listeners {
             let known = left
                 .iter()
                 .position(|place| *self.serving[*place].listener.asked() == section.url.0);
             match known {
-                Some(place) => kept.push((left.remove(place), section, more.terminals)),
-                None => added.push((section, more.terminals)),
+                Some(place) => kept.push((left.remove(place), section)),
+                None => added.push(section),
             }
         }
-        for (section, terminals) in added {
+        for section in added {
             // Another path of the same port keeps the port's socket.
             let socket = left
                 .iter()
@@ -488,7 +468,7 @@ impl State {
             let mut listener =
                 Listener::open(section, &wanted, live.as_ref(), socket.map(Arc::as_ref))?;
             listener.open_keys(&self.config.node).map_err(ListenError::from)?;
-            listener.set_terminals(section, &terminals, &wanted);
+            listener.set_terminals(section, &wanted);
             opened.push(listener);
         }
 
@@ -523,11 +503,9 @@ impl State {
         let has_own_line = ["listeners", "tls.", "mesh.", "auth.allow_anonymous"];
         let changed = taken.iter().filter(|key| !has_own_line.iter().any(|it| key.starts_with(it)));
         done.changed.extend(changed.map(|key| format!("{key}: changed")));
-        for (place, section, terminals) in kept {
+        for (place, section) in kept {
             let listener = &self.serving[place].listener;
-            if listener.set_terms(section, &wanted)
-                | listener.set_terminals(section, &terminals, &wanted)
-            {
+            if listener.set_terms(section, &wanted) | listener.set_terminals(section, &wanted) {
                 done.changed.push(format!("listener {}: other limits", listener.url()));
             }
         }

@@ -17,7 +17,8 @@ use tokio::sync::watch;
 use tokio::time::Interval;
 use verge_broker_core::drops::DropTeller;
 use verge_broker_core::ledger::watch::{Change, LedgerWatch};
-use verge_broker_core::shard::api::{Answer, Mail, NodeMessage, Query};
+use verge_broker_core::mail::Mail;
+use verge_broker_core::shard::api::{Answer, NodeMessage, Query};
 use verge_broker_core::sys_topic::{Loads, SysStatus, sys_topics};
 use verge_mqtt_proto::TopicName;
 use verge_runtime::clock;
@@ -27,7 +28,6 @@ use verge_runtime::thread::on_this_thread;
 
 use self::alarms::Alarms;
 use crate::admin::Admin;
-use crate::mailbox::shard::ShardMail;
 
 /// How often rates of topics are taken, and the books looked at.
 const SAMPLE: Duration = Duration::from_secs(5);
@@ -100,7 +100,7 @@ impl Reporter {
                     }
                     self.look_at_books().await;
                     for event in self.alarms.changes(&self.admin, clock::wall()) {
-                        self.admin.mailboxes.shards[0].put(ShardMail(event));
+                        self.admin.mailboxes.shards[0].put(event);
                     }
                 }
             }
@@ -123,7 +123,7 @@ impl Reporter {
         let messages: Vec<_> = messages.collect();
         let first = self.admin.mailboxes.shards.first().filter(|_| !messages.is_empty());
         if let Some(mailbox) = first {
-            mailbox.put(ShardMail(Mail::Publish(messages)));
+            mailbox.put(Mail::Publish(messages));
         }
     }
 

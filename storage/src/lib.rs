@@ -24,11 +24,10 @@ pub mod error;
 pub mod family;
 pub mod health;
 pub mod identity;
-#[doc(hidden)]
-pub mod internal;
 pub mod key;
 pub mod log;
 pub mod memory;
+pub mod meta;
 pub mod migrate;
 pub mod numbering;
 pub mod outbox_runs;
@@ -36,6 +35,7 @@ pub mod promise;
 pub mod record;
 pub mod references;
 pub mod rows;
+pub mod sent_rows;
 pub mod space;
 pub mod store;
 

@@ -27,7 +27,6 @@ pub const FIRST_LOG_ID_KEY: &[u8] = b"outbox-first-log-id";
 
 /// Rows of a stream from `first` up to the next run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Run {
     /// The number of its first row.
     pub first: u64,
@@ -83,7 +82,7 @@ impl Runs {
         for log in store.logs()? {
             let LogKey::Outbox { stream } = log else { continue };
             let LogBounds { first, next } = store.log_bounds(log)?;
-            let sent = crate::internal::sent_rows::SentRows::load(store, stream)?;
+            let sent = crate::sent_rows::SentRows::load(store, stream)?;
             let first = sent.first().map_or(first, |kept| kept.min(first));
             let mut runs = before.of(stream).to_vec();
             runs.retain(|run| run.first < next);

@@ -1,7 +1,6 @@
 //! Kinds of trouble.
 
-use verge_broker_core::copies::Copying;
-use verge_broker_core::shard::api::TakeoverWill;
+use verge_broker_types::options::{Copying, TakeoverWill};
 
 use crate::plan::TROUBLE;
 use crate::power;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use verge_mesh_proto::internal::Stance;
+use verge_mesh_proto::Stance;
 use verge_model::Role;
 
 use crate::plan::Site;

@@ -15,7 +15,7 @@ use crate::leaves::Routing;
 use crate::output::{Lane, LinkKind, Output, Ticket};
 use crate::packing::Packing;
 use crate::relay_proof::Protection;
-use crate::wire::{Forward, Frame, LinkFrame, Relayed, Routed, Word, may_be_routed};
+use crate::wire::{Forward, Frame, Relayed, Routed, Word, may_be_routed};
 
 /// Most commits whose frames wait; beyond it the oldest frames are given up, and the peers ask again.
 const COMMITS_AWAITED_MAX: usize = 65_536;
@@ -220,7 +220,7 @@ impl Effects {
             return false;
         };
         let routed = Routed { from: self.own, to, hops: 0, clock, frame };
-        self.send_encoded(next, routed.lane(), <LinkFrame>::Routed(routed).encode());
+        self.send(next, routed.lane(), &Frame::Routed(routed));
         self.routing.reaches(to)
     }
 

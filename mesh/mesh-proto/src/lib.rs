@@ -28,8 +28,6 @@ pub mod crdt;
 pub mod forward;
 pub mod grants;
 pub mod handover;
-#[doc(hidden)]
-pub mod internal;
 pub mod membership;
 pub mod output;
 mod packing;
@@ -50,13 +48,22 @@ mod wall_clocks;
 
 pub use crate::config::{Addresses, MeshConfig, NodeInfo};
 pub use crate::core::channels::{Channel, ChannelEvent};
+pub use crate::core::neighbours::NeighbourAsk;
+pub use crate::core::starts::{DiskCopies, Starts};
+pub use crate::core::topology::TopologyView;
 pub use crate::core::{Counters, LogPlace, MeshCore, PeerSnapshot};
+pub use crate::crdt::sessions::entry::selectors::SelectorEntry;
+pub use crate::crdt::sessions::entry::tombstones::Unsubscribed;
 pub use crate::crdt::sessions::{
     EntryError, FragmentState, Owner, RegistryEntry, StoredEntries, SubscriptionEntry,
 };
 pub use crate::forward::{CustodySnapshot, ForwardBounds};
+pub use crate::leaves::ContactEvent;
+pub use crate::leaves::choice::{Obstacle, Stance};
+pub use crate::leaves::stored::StoredTopology;
 pub use crate::limits::*;
 pub use crate::membership::{MemberSnapshot, MemberState};
 pub use crate::output::{Lane, LateRoutes, LinkKind, LookupAnswer, Output, Ticket};
 pub use crate::persist::{Restored, RestoredLink, RestoredRoutes};
+pub use crate::settings::personal::StoredCopies;
 pub use crate::wire::{KeptWill, RouteHead, Service, SessionName, TrailFrame, TrailWord};

@@ -346,3 +346,6 @@ pub(crate) const NEIGHBOURS_MAX: u8 = 32;
 
 /// Most servers that pass one frame on: two in the sender's region, and two in the receiver's.
 pub(crate) const ROUTED_HOPS_MAX: u8 = 4;
+
+/// No incarnation has this number. A route head of it names no routes, and asks for a sweep.
+pub const NO_INCARNATION: verge_model::Incarnation = 0;

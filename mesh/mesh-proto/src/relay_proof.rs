@@ -21,7 +21,6 @@ const DROPPABLE: u64 = 1 << 63;
 
 /// Why a proof cannot be made, or is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ProofError {
     /// The peer sent none.
     #[error("it does not prove its identity: upgrade it, or let it link directly")]
@@ -39,7 +38,6 @@ pub enum ProofError {
 
 /// A handshake as it was received.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Proven<'a> {
     /// The node that it names.
     pub peer: &'a NodeId,

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use verge_model::clock_skips::ClockSkips;
 use verge_model::{Incarnation, Millis, NodeKey, Now};
 
-use crate::wire::LinkFrame;
+use crate::wire::Frame;
 
 /// A node tells of a change of its wall clock, against its monotonic one, beyond so many milliseconds.
 const STEP_MIN: u64 = 250;
@@ -27,7 +27,7 @@ const READING_MAX: u64 = 1 << 48;
 /// Both clocks of a node at one moment, and what its wall clock has skipped.
 fn encode(now: Now, skips: &ClockSkips) -> Bytes {
     let body = postcard::to_stdvec(&(now.mono.0, now.wall.0, skips));
-    LinkFrame::WallClock(body.expect("numbers can be written into memory that grows")).encode()
+    Frame::WallClock(body.expect("numbers can be written into memory that grows").into()).encode()
 }
 
 /// The wall clocks of this node and of its peers, each as its distance from a monotonic clock.

@@ -31,7 +31,6 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// Why there is no answer from an issuer.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum SessionError {
     /// Nothing came in time.
     #[error("no answer: is the issuer running, and its UDP port open?")]

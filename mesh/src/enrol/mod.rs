@@ -57,7 +57,6 @@ impl MeshIdentity {
     }
 
     /// Whether a token with this pin still finds this node genuine.
-    #[doc(hidden)]
     #[must_use]
     pub fn satisfies_pin(&self, pin: &str) -> bool {
         let verdict = client::check_pinned(&self.authorities(), &self.chain, pin);

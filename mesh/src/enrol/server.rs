@@ -26,7 +26,6 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A request from somebody who has proven nothing but the possession of a key.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Applicant {
     /// Where it comes from.
     pub addr: SocketAddr,

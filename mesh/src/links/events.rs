@@ -136,7 +136,6 @@ impl LinkEvents {
 }
 
 /// Which events a node can take.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
     /// Any.
@@ -148,7 +147,6 @@ pub enum Wanted {
 }
 
 /// The events of links whose I/O is done by the loop that takes them: a frame passes no task or channel.
-#[doc(hidden)]
 pub struct LinkLoop {
     events: LinkEvents,
     driver: Driver,

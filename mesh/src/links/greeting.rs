@@ -15,6 +15,7 @@ use quinn::crypto::rustls::HandshakeData;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
+use verge_mesh_proto::LinkKind;
 use verge_model::NodeId;
 
 use super::Shared;
@@ -29,7 +30,7 @@ use crate::lanes::kind_name;
 use crate::peer::{self, CertifiedNode, PeerCertError};
 use crate::pki::MESH_NAME;
 use crate::quic::{Connection, Incoming, ReadError, RecvStream, SendStream};
-use crate::{LinkKind, clock, socket, tls};
+use crate::{clock, socket, tls};
 
 const GREETING_BYTES: usize = 17;
 /// Differs from every lane's number.

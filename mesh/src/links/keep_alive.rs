@@ -24,10 +24,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
+use verge_mesh_proto::LinkKind;
 
 use super::Shared;
 use super::link::Link;
-use crate::LinkKind;
 use crate::close::{CloseCode, NO_ANSWER};
 use crate::config::Timing;
 

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker, ready};
 
+use verge_mesh_proto::Lane;
+
 use super::link::Link;
-use crate::Lane;
 use crate::close::CloseCode;
 use crate::event::LinkEvent;
 use crate::frame::{self, Decoder};

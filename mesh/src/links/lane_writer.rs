@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quinn_proto::{Connection, Dir, StreamId, WriteError};
 use tokio::sync::oneshot;
+use verge_mesh_proto::{Lane, LinkKind};
 
 use crate::frame::Encoder;
 use crate::lanes::{LANES_PER_LINK, lanes_of, priority, wire_number};
 use crate::queue::{LaneQueue, Taken};
 use crate::quic::{Fed, Feed};
 use crate::stats::Counters;
-use crate::{Lane, LinkKind};
 
 /// Bytes that one write takes from the queue, at most.
 const WRITE_BYTES: u64 = 256 << 10;

@@ -20,6 +20,7 @@ use rand::RngExt;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use verge_mesh_proto::LinkKind;
 use verge_model::{NodeId, NodeKey};
 
 use super::events::Signal;
@@ -34,7 +35,7 @@ use crate::lanes::{LANES_PER_LINK, kind_name, lanes_of};
 use crate::queue::LaneQueue;
 use crate::quic::{self, Connection, RecvStream};
 use crate::stats::LaneCounter;
-use crate::{LinkKind, clock, socket};
+use crate::{clock, socket};
 
 /// Longest sleep before the wall clock is looked at again: it may be set.
 const CLOCK_CHECK: Duration = Duration::from_secs(60);

@@ -21,6 +21,7 @@ use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn_proto::{EndpointConfig, SendDatagramError};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
+use verge_mesh_proto::{Lane, LinkKind};
 use verge_model::{NodeId, NodeKey};
 
 use self::events::Signal;
@@ -37,7 +38,7 @@ use crate::identity::MeshIdentity;
 use crate::lanes::place_of;
 use crate::quic::{Driver, Endpoint, ShortIds, Traffic};
 use crate::stats::{Counters, LaneCount, LinkStats};
-use crate::{Lane, LinkKind, socket, tls};
+use crate::{socket, tls};
 
 /// How long closing may take after everything was flushed.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
@@ -141,7 +142,6 @@ impl Links {
     ///
     /// # Errors
     /// As `bind`.
-    #[doc(hidden)]
     pub fn bind_for_loop(config: LinksConfig) -> Result<(Self, LinkLoop), BindError> {
         let (links, events, driver) = Self::listen(config)?;
         Ok((links, LinkLoop::new(events, driver)))
@@ -278,7 +278,6 @@ impl Links {
     }
 
     /// Where those bytes lie in all that was queued on this link's lane.
-    #[doc(hidden)]
     #[must_use]
     pub fn queued_span(&self, peer: NodeKey, lane: Lane) -> std::ops::Range<u64> {
         let (kind, place) = place_of(lane);
@@ -356,14 +355,12 @@ impl Links {
     }
 
     /// What the socket has sent and received.
-    #[doc(hidden)]
     #[must_use]
     pub fn traffic(&self) -> Traffic {
         self.shared.endpoint.socket().traffic()
     }
 
     /// Probes a link only when it has been silent for `period`, or when data is unanswered.
-    #[doc(hidden)]
     pub fn keep_quiet(&self, peer: NodeKey, kind: LinkKind, period: Duration) {
         self.shared.open_link(peer, kind).inspect(|link| link.keep_quiet(period));
     }

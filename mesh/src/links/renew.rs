@@ -13,9 +13,9 @@
 use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
+use verge_mesh_proto::LinkKind;
 
 use super::{Links, client_config, server_config};
-use crate::LinkKind;
 use crate::close::CloseCode;
 use crate::config::LinksConfig;
 use crate::identity::{IdentityError, MeshIdentity};

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use verge_mesh_proto::LinkKind;
 use verge_model::{NodeId, NodeKey};
 
 use super::link::Link;
-use crate::LinkKind;
 use crate::config::PEERS_MAX;
 use crate::election;
 use crate::lanes::kind_index;

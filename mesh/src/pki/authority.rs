@@ -248,7 +248,6 @@ pub(crate) fn to_pem(certs: &[CertificateDer<'_>]) -> String {
 }
 
 /// One section of PEM.
-#[doc(hidden)]
 #[must_use]
 pub fn to_pem_of(label: &str, der: &[u8]) -> String {
     let lines: String = der.chunks(PEM_LINE_BYTES).map(|it| STANDARD.encode(it) + "\n").collect();

@@ -29,7 +29,6 @@ const PER_KEY_MAX: usize = 64;
 
 /// Why a key is certified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Occasion {
     /// It takes the node's name, and the certificates of other keys with that name are revoked.
     Enrolment,
@@ -39,7 +38,6 @@ pub enum Occasion {
 
 /// Why a key is not certified.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum CertifyError {
     /// One of its certificates is revoked.
     #[error("this key is revoked")]
@@ -165,7 +163,6 @@ impl CaFolder<'_> {
     ///
     /// # Errors
     /// The folder has none.
-    #[doc(hidden)]
     pub fn id(self) -> Result<String, PkiError> {
         let authority = Authority::open(self)?;
         let own = parse_x509_certificate(&authority.own);
@@ -203,7 +200,6 @@ impl CaFolder<'_> {
     ///
     /// # Errors
     /// Its index is damaged.
-    #[doc(hidden)]
     pub fn knows_node(self, node: &NodeId) -> Result<bool, PkiError> {
         let (path, now) = (super::Paths::of(self.dir).index, clock::now().unix_timestamp());
         let is_valid = |it: &index::Entry| {
@@ -222,7 +218,6 @@ fn authority_id(key: &[u8]) -> String {
 
 impl MeshIdentity {
     /// The [id](CaFolder::id) of the authority that has signed the first of concatenated certificates.
-    #[doc(hidden)]
     #[must_use]
     pub fn authority_of(&self, certificates: &[u8]) -> Option<String> {
         let path = self.revocation.path(&chain_of(certificates)).ok()?;
@@ -230,7 +225,6 @@ impl MeshIdentity {
     }
 
     /// The [ids](CaFolder::id) of the mesh's authorities.
-    #[doc(hidden)]
     #[must_use]
     pub fn authority_ids(&self) -> Vec<String> {
         let all = self.revocation.authorities().iter().flat_map(|it| parse_x509_certificate(it));

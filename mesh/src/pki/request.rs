@@ -17,7 +17,6 @@ impl CaFolder<'_> {
     ///
     /// # Errors
     /// The request is not valid, there is no authority, or `out_dir` has such a certificate.
-    #[doc(hidden)]
     pub fn sign_request(
         self,
         request: &Path,

@@ -14,7 +14,6 @@ use tokio::sync::Notify;
 
 /// Bytes of IP packets since the socket was bound.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Traffic {
     /// From this node.
     pub sent_bytes: u64,

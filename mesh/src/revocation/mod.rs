@@ -140,7 +140,6 @@ impl Revocation {
     }
 
     /// Keeps these lists, and from now on those of the file, until later ones replace them. True if any is new.
-    #[doc(hidden)]
     pub fn keep(&self, lists: &Lists) -> bool {
         let mut state = self.state.write();
         let from_file = Arc::clone(&state.from_file);
@@ -149,7 +148,6 @@ impl Revocation {
     }
 
     /// The lists that it keeps. They are another allocation after each change.
-    #[doc(hidden)]
     pub fn kept(&self) -> Option<Arc<Lists>> {
         self.state.read().kept.clone()
     }

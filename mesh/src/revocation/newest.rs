@@ -50,7 +50,6 @@ impl Edition {
 
 impl Lists {
     /// Adds those of `others` that no list here supersedes, and drops what they supersede. True if any was new.
-    #[doc(hidden)]
     pub fn keep_newest(&mut self, others: &Self) -> bool {
         let mut is_changed = false;
         for new in &others.0 {
@@ -68,14 +67,12 @@ impl Lists {
     }
 
     /// Whether one of these lists is a later edition of one of `others`.
-    #[doc(hidden)]
     #[must_use]
     pub fn supersede(&self, others: &Self) -> bool {
         others.0.iter().any(|old| self.0.iter().any(|it| it.supersedes(old)))
     }
 
     /// How many revocations, other than holds, would end with those of `later` that supersede one of these.
-    #[doc(hidden)]
     #[must_use]
     pub fn undone_by(&self, later: &Self) -> usize {
         let pairs = self.0.iter().flat_map(|old| later.0.iter().map(move |new| (old, new)));
@@ -83,14 +80,12 @@ impl Lists {
     }
 
     /// Whether both have a list in common.
-    #[doc(hidden)]
     #[must_use]
     pub fn overlap(&self, others: &Self) -> bool {
         others.0.iter().any(|theirs| self.0.iter().any(|it| it.der == theirs.der))
     }
 
     /// Whether one names the serial number of any of these concatenated certificates, whoever has signed it.
-    #[doc(hidden)]
     #[must_use]
     pub fn name_any_of(&self, certificates: &[u8]) -> bool {
         chain_of(certificates).iter().any(|der| {
@@ -100,7 +95,6 @@ impl Lists {
     }
 
     /// All in PEM.
-    #[doc(hidden)]
     #[must_use]
     pub fn to_pem(&self) -> String {
         self.0.iter().map(|it| to_pem_of("X509 CRL", &it.der)).collect()

@@ -8,7 +8,6 @@ use crate::client::{Credential, Login};
 
 /// Where a login's name is valid, and the conditions of its listener.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Context {
     /// The client's realm.
     pub realm: Option<Arc<str>>,
@@ -26,7 +25,6 @@ pub struct Context {
 
 /// Where the name of a login comes from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum NameSource {
     /// A certificate, a token, a file or a back end, in the spelling that it stores.
     #[default]

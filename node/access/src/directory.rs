@@ -8,7 +8,6 @@
 //! | `acl/clients/ID`, `acl/users/NAME`, `acl/roles/NAME`, `acl/all` | a list of [rules](crate::data) |
 //! | `ban/KIND/WHO` | [`Ban`] |
 
-#[doc(hidden)]
 pub mod copies;
 
 use std::collections::BTreeMap;
@@ -182,7 +181,6 @@ impl Directory {
     }
 
     /// Says whether some link can make a superuser, or give a login rules of its own.
-    #[doc(hidden)]
     pub fn set_login_rights(&self, has_any: bool) {
         self.inner.write().has_login_rights = has_any;
     }

@@ -30,7 +30,6 @@ const DOUBLINGS: u32 = 4;
 
 /// Recent failures by address and name.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Failures {
     delay_max_millis: AtomicU64,
     /// Until when any counter is remembered.

@@ -30,7 +30,6 @@ pub mod password;
 pub mod pattern;
 pub mod permit;
 pub mod policy;
-#[doc(hidden)]
 pub mod readable;
 pub mod redact;
 pub mod rule;

@@ -4,7 +4,7 @@ use std::hint::black_box;
 
 use criterion::{Criterion, criterion_group, criterion_main};
 use verge_broker_core::router::{Matches, Origin, Router, Subscriber};
-use verge_broker_core::shard::api::{SessionNo, ShardIndex};
+use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_mqtt_proto::session::{StreamTag, Subscription};
 use verge_mqtt_proto::{QoS, TopicFilter};
 

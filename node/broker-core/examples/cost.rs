@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use verge_broker_core::mail::Mail;
 use verge_broker_core::shard::Shard;
-use verge_broker_core::shard::api::{
-    ConnId, ConnectionInfo, Mail, Output, ShardConfig, ShardIndex, Terms,
-};
+use verge_broker_core::shard::api::{ConnId, ConnectionInfo, Output, ShardConfig, Terms};
 use verge_broker_core::shared::NodeShared;
 use verge_broker_core::topic_policy::TopicRules;
+use verge_broker_types::ids::ShardIndex;
 use verge_model::{Millis, NodeKey, Now, UnixMillis};
 use verge_mqtt_proto::{
     Ack, AckKind, Connect, ConnectProperties, DecodeLimits, Encode, OwnedPublishProperties, Packet,

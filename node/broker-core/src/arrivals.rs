@@ -30,6 +30,7 @@ use std::collections::VecDeque;
 
 use parking_lot::RwLock;
 use rustc_hash::{FxHashMap, FxHashSet};
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::RouteHead;
 use verge_model::UnixMillis;
 use verge_mqtt_proto::{TopicFilter, matches};
@@ -37,7 +38,6 @@ use verge_storage::Batch;
 
 pub(crate) use self::stored::SEGMENTS_PATIENT;
 use crate::router::parts::FilterParts;
-use crate::shard::api::SessionNo;
 
 /// Most sessions that are remembered, about 3 MB; the oldest arrivals are forgotten first.
 const ARRIVALS_MAX: usize = 65_536;

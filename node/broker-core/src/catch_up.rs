@@ -39,7 +39,6 @@ pub(crate) type SharedCatchUp = RwLock<CatchUp>;
 
 impl crate::shared::NodeShared {
     /// What this node has yet to learn.
-    #[doc(hidden)]
     pub fn catch_up(&self) -> CatchUp {
         *self.catch_up.read()
     }

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-pub use verge_broker_types::report::Metric;
 use verge_model::Class;
 use verge_mqtt_proto::QoS;
 

@@ -5,7 +5,7 @@ use std::ops::{Index, IndexMut};
 
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use verge_mesh_proto::internal::DiskCopies;
+use verge_mesh_proto::DiskCopies;
 use verge_model::{NodeId, NodeKey};
 use verge_mqtt_proto::session::OutboundLimits;
 
@@ -160,13 +160,11 @@ impl Custody {
 
 impl crate::shared::NodeShared {
     /// What handshakes have shown of copied data directories.
-    #[doc(hidden)]
     pub fn disk_copies(&self) -> DiskCopies {
         self.custody.copies.read().clone()
     }
 
     /// The members that have been away for half of `mesh.forget_after`.
-    #[doc(hidden)]
     pub fn soon_forgotten(&self) -> Vec<NodeId> {
         self.custody.soon_forgotten.read().clone()
     }

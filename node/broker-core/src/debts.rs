@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Entry, OrderKey, Stored};
@@ -17,7 +18,7 @@ use verge_storage::key::{LANE_OWN, QueueKey};
 use verge_storage::record::{InflightRecord, MessageView, QueueHead};
 
 use crate::record::properties_to_bytes;
-use crate::shard::api::{Delivery, SessionNo};
+use crate::shard::api::Delivery;
 
 /// Puts the row of a delivery that is planned.
 pub(crate) fn put_delivery(delivery: &Delivery, lane: u8, now: Now, batch: &mut Batch) {

@@ -24,13 +24,11 @@ impl Departure {
 
 impl NodeShared {
     /// Makes this node, when it stops, redirect only the clients that have asked to be steered.
-    #[doc(hidden)]
     pub fn redirect_only_steered(&self) {
         self.departure.redirects_only_steered.store(true, Ordering::Relaxed);
     }
 
     /// The drain that begins now is that of a restart.
-    #[doc(hidden)]
     pub fn expect_restart(&self) {
         self.departure.is_restart.store(true, Ordering::Relaxed);
     }

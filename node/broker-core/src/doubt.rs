@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::counters::Metric;
+use verge_broker_types::report::Metric;
 
 /// Shared by all shards.
 #[derive(Debug)]

@@ -1,5 +1,5 @@
 //! Reports messages dropped since the last report, by reason and class. A report includes an
-//! example only if configured ([`EventKind::Dropped`](crate::extension::EventKind)), because
+//! example only if configured ([`EventKind::Dropped`](verge_broker_types::events::EventKind)), because
 //! ClientIds identify vehicles.
 //!
 //! The counts come from the ledger and the counters, so they include every drop. Each reason and

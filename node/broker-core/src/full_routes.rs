@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::queue::QueuePolicy;
 use verge_model::NodeKey;
 use verge_mqtt_proto::{TopicFilter, matches};
 
-use crate::extension::QueuePolicy;
 use crate::router::RemoteMatch;
 use crate::router::parts::FilterParts;
-use crate::shard::api::SessionNo;
 
 /// Which messages a full queue refuses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

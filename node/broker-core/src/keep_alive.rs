@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
+use verge_broker_types::report::Metric;
 use verge_model::NodeKey;
-use verge_model::internal::hash::{avalanche, fnv1a};
+use verge_model::hash::{avalanche, fnv1a};
 
-use crate::ledger::Metric;
 use crate::shared::NodeShared;
 
 pub(crate) const OPTIONS_PREFIX: &str = "$SETOPTS/";
@@ -159,19 +159,16 @@ impl KeepAlives {
 
 impl NodeShared {
     /// Lets clients change their Keep Alive, up to so many seconds.
-    #[doc(hidden)]
     pub fn allow_keep_alive_changes(&self, secs_max: u16) {
         self.keep_alives.secs_max.store(secs_max, Ordering::Relaxed);
     }
 
     /// Whether they can.
-    #[doc(hidden)]
     pub fn changes_keep_alives(&self) -> bool {
         self.keep_alives.is_on()
     }
 
     /// How often they have.
-    #[doc(hidden)]
     pub fn keep_alive_metrics(&self) -> [Metric; 2] {
         let KeepAlives { changed, skipped, .. } = &self.keep_alives;
         [("changed", changed), ("skipped", skipped)].map(|(result, count)| Metric {

@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 use verge_model::Class;
 
-pub use crate::counters::{Counters, CountersSnapshot, Metric, Qos0Drop};
+pub use crate::counters::{Counters, CountersSnapshot, Qos0Drop};
 
 /// How a debt came to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

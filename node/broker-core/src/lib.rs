@@ -8,7 +8,7 @@
 //! ```text
 //!  connections ──▶ Shard ──mail──▶ Shard ──▶ connections
 //!                   │  ▲
-//!               ToHub  ToShard        NodeShared: Router, Retained, Ledger, rules
+//!               HubMail  Mail          NodeShared: Router, Retained, Ledger, rules
 //!                   ▼  │
 //!  links ─────────▶ Hub (MeshCore) ──────────▶ links
 //! ```
@@ -19,11 +19,11 @@
 
 mod admission;
 pub mod arrivals;
-mod catch_up;
-mod components;
+pub mod catch_up;
+pub mod components;
 pub mod copies;
 pub mod counters;
-mod custody;
+pub mod custody;
 mod debts;
 mod departure;
 pub mod doubt;
@@ -31,16 +31,14 @@ pub mod drops;
 pub mod extension;
 mod full_routes;
 pub mod hub;
-#[doc(hidden)]
-pub mod internal;
-mod keep_alive;
+pub mod keep_alive;
 pub mod late;
 mod leases;
 mod leaves;
 pub mod ledger;
 mod liveness;
-mod loss_notices;
-mod mail;
+pub mod loss_notices;
+pub mod mail;
 pub mod meter;
 mod origin_check;
 mod own_clock;
@@ -54,7 +52,6 @@ mod rare_rows;
 pub mod realms;
 pub mod record;
 mod refusals;
-mod released;
 pub mod retained;
 pub mod router;
 pub mod rules;
@@ -63,18 +60,13 @@ pub mod shard;
 pub mod shared;
 mod silences;
 mod spread;
-mod subscribers;
+pub mod subscribers;
 pub mod sys_topic;
 pub mod things;
 pub mod topic_policy;
 mod topics;
 mod unrouted;
-mod usage;
+pub mod usage;
 pub mod warnings;
 pub mod wills;
-mod work_queues;
-
-pub use verge_access::password as authn;
-pub use verge_broker_types::{histogram, memory, spans};
-
-pub use crate::{rules as sql, topic_policy as rule};
+pub mod work_queues;

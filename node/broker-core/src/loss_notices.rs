@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use verge_mesh_proto::CustodySnapshot;
-use verge_mesh_proto::internal::BEYOND;
+use verge_mesh_proto::regions::BEYOND;
 use verge_model::UnixMillis;
 use verge_storage::record::MessageRecord;
 use verge_storage::{Batch, LogKey, StoreError};

@@ -1,26 +1,144 @@
-//! What shards and the hub receive, and what they ask of their drivers.
-//!
-//! New mail is a variant of [`ToShard`] or [`ToHub`]. The released enums are one variant of each,
-//! and [`released`](crate::released) serves drivers that know only those.
+//! What shards and the hub receive from each other, and from the node's other threads.
 
-use std::collections::VecDeque;
 use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
 
-use verge_mesh_proto::Channel;
-use verge_model::NodeKey;
+use bytes::Bytes;
+use verge_access::password::PasswordVerdict;
+use verge_access::policy::{Policy, Question};
+use verge_broker_types::ids::{SessionNo, ShardIndex};
+use verge_mesh_proto::{Channel, RegistryEntry, RouteHead, SessionName, TrailFrame};
+use verge_model::{Claim, Class, ClientKey, NodeKey};
+use verge_mqtt_proto::TopicFilter;
 
 use crate::full_routes::Marker;
-use crate::hub::{Hub, HubOutput};
+use crate::hub::Hub;
 use crate::keep_alive::{Bulk, KeepAliveMail, ReturnPath};
 use crate::shard::Preview;
-use crate::shard::api::{Command, HubMail, Mail, Output, SessionNo, ShardConfig, ShardIndex};
+use crate::shard::api::{
+    Answer, Answered, Command, ConnId, CopyMail, CopySaid, Delivery, DrainPlan, NodeMessage, Query,
+    QueuePage, ShardConfig, WillMail, WillSaid,
+};
 use crate::things::Requester;
 use crate::work_queues::QueueMail;
 
 /// Mail for a shard.
-pub enum ToShard {
-    /// One of the released kinds.
-    Released(Mail),
+pub enum Mail {
+    /// Messages for sessions of this shard.
+    Deliver(Vec<Delivery>),
+    /// A handover frame ([`verge_mesh_proto::handover::HandoverFrame`]) from another node.
+    Handover {
+        /// The node it came from.
+        from: NodeKey,
+        /// The frame.
+        frame: Bytes,
+    },
+    /// What this node itself knows of a session whose other homes are being asked, after
+    /// [`HubMail::Lookup`]: its owner, which is in reach, may be asked at the same time.
+    LookupHint {
+        /// The asker's number.
+        ticket: u64,
+        /// The session as this home knows it.
+        entry: Box<RegistryEntry>,
+    },
+    /// The answer to [`HubMail::Lookup`].
+    LookupAnswer {
+        /// The asker's number.
+        ticket: u64,
+        /// What the homes of the session know; `None` if nobody knows it.
+        entry: Option<Box<RegistryEntry>>,
+        /// How many of them answered.
+        answered: Answered,
+    },
+    /// A greater claim on a session of this shard exists.
+    Superseded {
+        /// The session.
+        client: ClientKey,
+        /// The greater claim.
+        winner: Claim,
+        /// Whether the new owner started clean: the session here is to be discarded.
+        clean: bool,
+    },
+    /// The client of a session that began here has begun another at another node.
+    TakenOver(SessionName),
+    /// A node says how far the messages of a client have come that has moved here.
+    Trail {
+        /// The node.
+        from: NodeKey,
+        /// What it says.
+        frame: Box<TrailFrame>,
+    },
+    /// The answer to [`HubMail::RouteHead`].
+    RouteHead {
+        /// The asker's number.
+        token: u64,
+        /// How far the routes of this node are.
+        head: RouteHead,
+    },
+    /// Whatever any node planned before it had the owner's routes up to `head` has reached this
+    /// node, as far as it is this node's.
+    Flushed {
+        /// Whose routes.
+        owner: NodeKey,
+        /// Up to which operation.
+        head: RouteHead,
+    },
+    /// A password of [`Output::CheckPassword`](crate::shard::api::Output::CheckPassword) was checked.
+    PasswordChecked {
+        /// The connection that gave it.
+        conn: ConnId,
+        /// How it was found.
+        verdict: PasswordVerdict,
+    },
+    /// The policy from now on. Send it again after any credential was withdrawn: the shard then
+    /// reviews every connection.
+    Policy(Arc<Policy>),
+    /// The answer to an [`Inquiry`](crate::shard::api::Inquiry).
+    Authorized {
+        /// The connection that waits.
+        conn: ConnId,
+        /// What was asked.
+        question: Question,
+        /// What the back end answered.
+        answer: verge_access::policy::Answer,
+        /// How long the answer may be cached.
+        ttl: Duration,
+    },
+    /// A page of [`Output::ReadQueue`](crate::shard::api::Output::ReadQueue) was read.
+    QueueRead(QueuePage),
+    /// Say [`HubMail::Barrier`] when all that was planned so far is committed.
+    Barrier,
+    /// Routes came late ([`late`](crate::late)).
+    LateRoutes,
+    /// A link to this node came up.
+    PeerUp(NodeKey),
+    /// The last link to this node went down.
+    PeerDown(NodeKey),
+    /// Of Wills that outlive the node of their client.
+    Will(WillMail),
+    /// Of second copies of sessions.
+    Copy(CopyMail),
+    /// Publishers need not wait for this session any more.
+    Relieved(SessionNo),
+    /// Messages of the node itself, for subscribers of this node.
+    Publish(Vec<NodeMessage>),
+    /// A message from a bridge.
+    Ingress(Box<crate::rules::Ingress>),
+    /// Windows of SQL rules are to close.
+    CloseWindows(verge_rules::Closing),
+    /// An event of the node, such as an alarm, with its fields for SQL rules.
+    Event(verge_rules::Event, verge_rules::Map),
+    /// A question of the administrator; the answer goes through the closure.
+    Query(Query, Box<dyn FnOnce(Answer) + Send>),
+    /// End the connection of this client, with reason "Administrative action" (0x98).
+    Kick(ClientKey),
+    /// This node will not come back: its logs are not waited for.
+    Forgotten(NodeKey),
+    /// Empty the node, or end that.
+    Drain(Option<DrainPlan>),
+    /// The node is going down: end every connection with "Server shutting down" (0x8B).
+    Shutdown,
     /// Deliveries from another shard whose batch is not committed yet.
     Previews(Vec<Preview>),
     /// A work queue was declared, changed or deleted.
@@ -33,14 +151,14 @@ pub enum ToShard {
     ReleaseQos0,
     /// Nothing is known any more of a node that had no link.
     ContactDropped(NodeKey),
-    /// The answer to [`ToHub::Fence`], for this ticket and all before it.
+    /// The answer to [`HubMail::Fence`], for this ticket and all before it.
     FencePassed(u64),
     /// A server's word on this leaf's lease for a client.
-    Lease(Box<verge_model::ClientKey>, LeaseMail),
-    /// The answer to [`ToHub::Exclusive`].
+    Lease(Box<ClientKey>, LeaseMail),
+    /// The answer to [`HubMail::Exclusive`].
     Exclusive(Box<crate::leases::frame::Answer>),
     /// So many messages for a session were dropped on their way to this node.
-    Lost(crate::shard::api::SessionNo, u64),
+    Lost(SessionNo, u64),
     /// A work queue's message for a worker.
     Offer(Box<verge_queues::Offer>),
     /// A step of shadows and jobs, for the first shard.
@@ -50,9 +168,9 @@ pub enum ToShard {
     /// A command of the operator. The closure is told whether there was something to change.
     Command(Box<Command>, Box<dyn FnOnce(bool) + Send>),
     /// Change the Keep Alive of these clients.
-    KeepAlives(ReturnPath, std::sync::Arc<Bulk>),
+    KeepAlives(ReturnPath, Arc<Bulk>),
     /// The operator changes that of one. The closure is told the seconds that it has then.
-    KeepAlive(verge_model::ClientKey, u16, Box<dyn FnOnce(Option<u16>) + Send>),
+    KeepAlive(ClientKey, u16, Box<dyn FnOnce(Option<u16>) + Send>),
     /// What a function has made, and the author whose message it was called for.
     Outputs(Box<crate::rules::Outputs>, Option<verge_model::ClientId>),
     /// The closure is told how many subscriptions the router still has for sessions that have moved on.
@@ -63,41 +181,23 @@ pub enum ToShard {
     Configure(Box<ShardConfig>, OutputLimits),
 }
 
-impl ToShard {
-    /// How much of a mailbox it takes.
+impl Mail {
+    /// How much of a mailbox it takes: one for each message, more for large ones.
     #[must_use]
     pub fn weight(&self) -> usize {
-        match self {
-            Self::Released(mail) => mail.weight(),
-            Self::Previews(previews) => {
-                previews.iter().map(|preview| preview.delivery.weight()).sum()
-            }
-            Self::QueuesChanged
-            | Self::ClaimOwnSessions
-            | Self::RoutesKnown
-            | Self::ReleaseQos0
-            | Self::ContactDropped(_)
-            | Self::FencePassed(_)
-            | Self::Lease(..)
-            | Self::Exclusive(_)
-            | Self::Lost(..)
-            | Self::Offer(_)
-            | Self::Things(_)
-            | Self::Answer(..)
-            | Self::Command(..)
-            | Self::Outputs(..)
-            | Self::KeepAlives(..)
-            | Self::KeepAlive(..)
-            | Self::CountMovedSubscriptions(_)
-            | Self::AddUsage(_)
-            | Self::Configure(..) => 1,
+        if let Self::Deliver(deliveries) = self {
+            deliveries.iter().map(Delivery::weight).sum()
+        } else if let Self::Previews(previews) = self {
+            previews.iter().map(|preview| preview.delivery.weight()).sum()
+        } else {
+            1
         }
     }
 }
 
-impl fmt::Debug for ToShard {
+impl fmt::Debug for Mail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ToShard")
+        f.write_str("Mail")
     }
 }
 
@@ -110,7 +210,7 @@ pub enum LeaseMail {
     Recalled(NodeKey),
     /// It may not cover the session's subscriptions any more. Then this server takes the session.
     Narrowed(NodeKey),
-    /// The answer to [`ToHub::Question`].
+    /// The answer to [`HubMail::Question`].
     Answer(Box<crate::leases::frame::Answer>),
     /// Whether the driver is to check that the client's connection is alive.
     Probe(bool),
@@ -126,16 +226,80 @@ pub struct OutputLimits {
 }
 
 /// Mail for the hub.
-pub enum ToHub {
-    /// One of the released kinds.
-    Released(HubMail),
+pub enum HubMail {
+    /// A filter has its first subscriber at this node.
+    AddRoute(TopicFilter),
+    /// A filter has lost its last subscriber at this node.
+    RemoveRoute(TopicFilter),
+    /// What this node knows of a session, for the session's homes.
+    PutRegistry {
+        /// The session.
+        client: ClientKey,
+        /// Its entry, merged by the homes.
+        entry: Box<RegistryEntry>,
+    },
+    /// Speak of the messages of a client that has moved. That its trail is open is said only if it is.
+    Trail {
+        /// To whom; may be this node.
+        to: NodeKey,
+        /// What.
+        frame: Box<TrailFrame>,
+    },
+    /// A new session begins here.
+    Begun(SessionName),
+    /// Who owns this session?
+    Lookup {
+        /// Where to answer.
+        shard: ShardIndex,
+        /// The asker's number.
+        ticket: u64,
+        /// The session.
+        client: ClientKey,
+    },
+    /// A handover frame for another node.
+    Handover {
+        /// That node.
+        to: NodeKey,
+        /// The frame.
+        frame: Bytes,
+    },
+    /// A message that no disk holds, for another node: QoS 0.
+    Transient {
+        /// That node.
+        to: NodeKey,
+        /// Its class.
+        class: Class,
+        /// The encoded [`ForwardRecord`](crate::record::ForwardRecord).
+        record: Bytes,
+    },
+    /// How far are the routes of this node now?
+    RouteHead {
+        /// Where to answer.
+        shard: ShardIndex,
+        /// The asker's number.
+        token: u64,
+    },
+    /// Say [`Mail::Flushed`] when whatever was planned without the owner's routes up to `head` has
+    /// arrived.
+    Flush {
+        /// Whose routes.
+        owner: NodeKey,
+        /// Up to which operation.
+        head: RouteHead,
+    },
+    /// The answer to [`Mail::Barrier`].
+    Barrier,
+    /// Of Wills that outlive the node of their client.
+    Will(WillSaid),
+    /// Of second copies of sessions.
+    Copy(CopySaid),
     /// For the work queues.
     Queues(QueueMail),
     /// A frame for a peer, from a component that runs on another thread.
     Send(NodeKey, Channel, Vec<u8>),
     /// The markers of a session whose queue is full; none once it has room.
     QueueFull(SessionNo, Vec<Marker>),
-    /// A shard's answer to [`ToShard::ClaimOwnSessions`]: how many are not back yet.
+    /// A shard's answer to [`Mail::ClaimOwnSessions`]: how many are not back yet.
     UnclaimedSessions(usize),
     /// Asks when this leaf's servers have routed all that it has accepted so far.
     Fence {
@@ -156,7 +320,7 @@ pub enum ToHub {
         /// Whose they are.
         session: SessionNo,
         /// Their filters.
-        filters: Vec<verge_mqtt_proto::TopicFilter>,
+        filters: Vec<TopicFilter>,
     },
     /// A client of this leaf waits for these personal settings.
     WantSettings(Vec<String>),
@@ -171,7 +335,7 @@ pub enum ToHub {
     /// A claim on an exclusive filter has begun or ended.
     Claim(crate::extension::exclusive::Claim),
     /// `mesh.topology` has been reloaded.
-    Topology(verge_mesh_proto::internal::Stance),
+    Topology(verge_mesh_proto::Stance),
     /// This node's listeners have changed.
     Advertise,
     /// A client needs a new circle beyond this unit's range.
@@ -188,84 +352,8 @@ pub enum ToHub {
     Inspect(Box<dyn FnOnce(&Hub) + Send>),
 }
 
-impl fmt::Debug for ToHub {
+impl fmt::Debug for HubMail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ToHub")
-    }
-}
-
-/// What a driver does for a shard, in this order.
-#[derive(Debug)]
-pub enum ShardAction {
-    /// One of the released kinds.
-    Released(Output),
-    /// Put mail into a shard's mailbox.
-    Mail(ShardIndex, ToShard),
-    /// Put mail into the hub's mailbox.
-    Hub(ToHub),
-}
-
-impl From<Output> for ShardAction {
-    #[inline]
-    fn from(output: Output) -> Self {
-        Self::Released(output)
-    }
-}
-
-/// What a driver does for the hub, in this order.
-pub enum HubAction {
-    /// One of the released kinds.
-    Released(HubOutput),
-    /// Put mail into a shard's mailbox.
-    Mail(ShardIndex, ToShard),
-    /// Give this node's webhooks a frame of another's.
-    Webhooks(NodeKey, bytes::Bytes),
-    /// An indirect bulk link is established or has ended. A driver sees direct ones by itself.
-    IndirectLink {
-        /// Its far end.
-        peer: NodeKey,
-        /// Which of the two.
-        is_up: bool,
-    },
-}
-
-impl From<HubOutput> for HubAction {
-    #[inline]
-    fn from(output: HubOutput) -> Self {
-        Self::Released(output)
-    }
-}
-
-/// The actions that wait for a driver.
-#[derive(Debug)]
-pub(crate) struct Actions<A>(VecDeque<A>);
-
-impl<A> Actions<A> {
-    pub(crate) fn new() -> Self {
-        Self(VecDeque::new())
-    }
-
-    #[inline]
-    pub(crate) fn push_back(&mut self, action: impl Into<A>) {
-        self.0.push_back(action.into());
-    }
-
-    pub(crate) fn extend(&mut self, actions: impl IntoIterator<Item: Into<A>>) {
-        self.0.extend(actions.into_iter().map(Into::into));
-    }
-
-    #[inline]
-    pub(crate) fn pop_front(&mut self) -> Option<A> {
-        self.0.pop_front()
-    }
-
-    #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    #[cfg(test)]
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &A> {
-        self.0.iter()
+        f.write_str("HubMail")
     }
 }

@@ -31,7 +31,6 @@ impl Bucket {
     }
 
     /// Takes `count`, if `reserve` is left after that.
-    #[doc(hidden)]
     #[inline]
     pub fn take_leaving(&mut self, count: u64, reserve: u64, now: Millis) -> bool {
         let elapsed = now.0.saturating_sub(self.at.0);

@@ -8,16 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use verge_broker_types::queue::QueueSettings;
 use verge_model::clock_skips::ClockSkips;
-use verge_model::internal::clock_steps::ClockSteps;
+use verge_model::clock_steps::ClockSteps;
 use verge_model::{NodeKey, Now, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Entry;
-use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
-use verge_storage::{Batch, Family, Op, Store};
-
-use crate::extension::queue::QueueSettings;
+use verge_storage::{Batch, Family, Op, Store, meta};
 
 /// How long a node that hears no peer doubts its clock.
 const DOUBT_MAX: Duration = Duration::from_mins(5);

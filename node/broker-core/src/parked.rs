@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::counters::Metric;
+use verge_broker_types::report::Metric;
 
 /// Something that is counted: name and help of its metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

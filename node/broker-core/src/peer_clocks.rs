@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use verge_broker_types::queue::QueueSettings;
 use verge_model::clock_skips::ClockSkips;
 use verge_model::limits::HLC_AHEAD_MAX;
 use verge_model::{NodeKey, Now, UnixMillis};
 use verge_mqtt_proto::session::Entry;
-
-use crate::extension::queue::QueueSettings;
 
 /// The offset, in milliseconds, beyond which a node logs a warning. It is above any path's delay,
 /// which the estimate includes.

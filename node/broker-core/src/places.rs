@@ -4,26 +4,25 @@
 //! PUBLISH, the last position its client gave that way, and the position of the node it was
 //! published at. Otherwise it has none.
 
-pub(crate) mod advertised;
-pub(crate) mod coverage;
-pub(crate) mod destinations;
+pub mod advertised;
+pub mod coverage;
+pub mod destinations;
 mod nearby;
 mod next;
 mod strangers;
-pub(crate) mod surroundings;
+pub mod surroundings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-pub use verge_broker_types::message::RELEVANCE;
+use verge_broker_types::message::RELEVANCE;
 pub(crate) use verge_broker_types::message::property;
-pub use verge_model::wire::POSITION;
+use verge_model::wire::POSITION;
 use verge_model::{Circle, NodeKey, Point};
 use verge_mqtt_proto::message::Message;
 
 use self::destinations::Destination;
-pub use self::nearby::NODE_RANGE_M;
 use self::nearby::Nearby;
 pub use self::next::Next;
 pub(crate) use self::next::Target;

@@ -25,6 +25,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use verge_broker_types::ids::{SessionNo, ShardIndex};
+use verge_broker_types::scope::Scope;
 use verge_model::{Circle, Class, ClientId, Extent, NodeKey, Now};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -46,9 +48,9 @@ use crate::router::narrow::Whence;
 use crate::router::{Audience, Match, Matches, Origin};
 use crate::rules::Interest;
 use crate::rules::input::Events;
-use crate::shard::api::{Delivery, SessionNo, ShardIndex};
+use crate::shard::api::Delivery;
 use crate::shared::NodeShared;
-use crate::topic_policy::{RuleOutcome, Scope};
+use crate::topic_policy::RuleOutcome;
 use crate::topics::{Topic, Topics};
 use crate::unrouted::{HeldQos0, UnroutedLog};
 

@@ -21,13 +21,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::queue::QueuePolicy;
+use verge_broker_types::report::Metric;
 use verge_model::NodeKey;
 
-use crate::counters::Metric;
-use crate::extension::queue::QueuePolicy;
 use crate::full_routes::{Marker, RemoteMarkers};
 use crate::router::RemoteMatch;
-use crate::shard::api::SessionNo;
 
 /// What is done about a session that does not keep up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,7 +146,6 @@ impl Pressure {
     }
 
     /// How many queues have reached half their bound.
-    #[doc(hidden)]
     #[must_use]
     pub fn half_full_queues(&self) -> usize {
         self.half_full.load(Ordering::Relaxed)

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::extension::{QueuePolicy, QueueSettings};
+use verge_broker_types::queue::{QueuePolicy, QueueSettings};
 
 /// In place of an age: there is no limit.
 const NEVER: u64 = u64::MAX;

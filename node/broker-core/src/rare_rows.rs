@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use verge_storage::internal::meta::Rows;
+use verge_storage::meta::Rows;
 use verge_storage::{Family, KeyRange, Store};
 
 /// Whether the store may have any of one kind. Without, loading a session looks for none.

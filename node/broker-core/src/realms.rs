@@ -8,11 +8,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-pub use verge_broker_types::options::RealmQuota;
+use verge_broker_types::options::RealmQuota;
 use verge_model::{Incarnation, Millis};
-use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
-use verge_storage::{Batch, Family, KeyRange, Op, Store, StoreError};
+use verge_storage::{Batch, Family, KeyRange, Op, Store, StoreError, meta};
 
 use crate::meter::Rates;
 use crate::usage::{Account, Accounts, Amount, Amounts};
@@ -240,7 +239,6 @@ impl Realms {
     }
 
     /// Sets `usage.interval`, which starts the metering.
-    #[doc(hidden)]
     pub fn set_usage_interval(&self, interval: Option<Duration>) {
         let millis = interval.map_or(0, |interval| interval.as_millis() as u64);
         if self.interval_millis.swap(millis, Ordering::Relaxed) != millis {
@@ -256,7 +254,6 @@ impl Realms {
     }
 
     /// Whether usage is counted.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_metered(&self) -> bool {
         self.is_metered.load(Ordering::Relaxed)
@@ -283,16 +280,14 @@ impl Realms {
     }
 
     /// What each realm has used since the node started, as far as the shards have added it.
-    #[doc(hidden)]
     #[must_use]
     pub fn totals(&self, now: Millis) -> Vec<(Box<str>, Amounts)> {
         self.accounts.lock().totals(now)
     }
 
     /// Adds to what the realm of a message's author has used.
-    #[doc(hidden)]
     pub fn charge(&self, author: &str, amount: Amount, count: u64) {
-        let is_client = !author.ends_with(verge_model::internal::RULE_PRINCIPAL);
+        let is_client = !author.ends_with(verge_model::principal::RULE_PRINCIPAL);
         if count > 0
             && is_client
             && self.is_metered()
@@ -320,7 +315,6 @@ impl Realms {
     }
 
     /// The realms whose queues have reached half their quota.
-    #[doc(hidden)]
     #[must_use]
     pub fn half_full(&self) -> Vec<Box<str>> {
         let is_half_full = |usage: Arc<Usage>| {

@@ -6,12 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-pub use verge_broker_types::message::{BadRecord, message_from_record, message_to_record};
-use verge_broker_types::message::{bad, qos};
+use verge_broker_types::message::{BadRecord, bad, message_from_record, qos};
 pub(crate) use verge_broker_types::message::{properties_to_bytes, queue_bytes_of};
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::crdt::sessions::SubscriptionEntry;
-use verge_mesh_proto::internal::trailer::{self, Field};
+use verge_mesh_proto::wire::trailer::{self, Field};
 use verge_model::{Class, ClientId, ClientKey, Extent, Hlc, MessageId, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Subscription, Will};

@@ -5,9 +5,8 @@ use std::hash::BuildHasher;
 
 use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
+use verge_broker_types::ids::SessionNo;
 use verge_model::{MessageId, NodeKey};
-
-use crate::shard::api::SessionNo;
 
 /// Messages that are remembered. A new one replaces the one that has its place, whose search then
 /// begins again.

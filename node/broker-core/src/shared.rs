@@ -8,22 +8,27 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashSet;
 use verge_access::failures::Failures;
+use verge_broker_types::events::EventKind;
+use verge_broker_types::histogram::Histogram;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::memory::Memory;
+use verge_broker_types::options::Copying;
+use verge_broker_types::queue::QueueSettings;
+use verge_broker_types::spans::Spans;
+use verge_broker_types::strategy::SharedSettings;
 use verge_model::{Class, ClientKey, Hlc, Incarnation, MessageId, NodeKey, Now, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{QoS, TopicName};
-use verge_storage::internal::meta;
-use verge_storage::{Health, MemoryStore, Store};
+use verge_storage::{Health, MemoryStore, Store, meta};
 
 use crate::arrivals::Arrivals;
-use crate::copies::{Copies, Copying};
+use crate::copies::Copies;
 use crate::doubt::DoubtLimit;
 use crate::drops::{DropExamples, Dropped};
-use crate::extension::{EventKind, Extensions, QueueSettings};
-use crate::histogram::Histogram;
+use crate::extension::Extensions;
 use crate::late::Notices;
 use crate::ledger::{Counters, Ledger, Settled};
 use crate::liveness::Liveness;
-use crate::memory::Memory;
 use crate::own_clock::OwnClock;
 use crate::parked::ParkedCounts;
 use crate::peer_clocks::PeerClocks;
@@ -33,11 +38,9 @@ use crate::rare_rows::RareRows;
 use crate::realms::Realms;
 use crate::refusals::Refusals;
 use crate::retained::{Retained, RetainedLimits};
-use crate::router::{Router, SharedSettings};
+use crate::router::Router;
 use crate::rules::Engine;
-use crate::shard::api::SessionNo;
 use crate::silences::Silences;
-use crate::spans::Spans;
 use crate::subscribers::Subscribers;
 use crate::topic_policy::TopicRules;
 use crate::wills::PublishedWills;
@@ -85,12 +88,9 @@ pub struct NodeShared {
     pub grants: Arc<verge_mesh_proto::grants::Grants>,
     /// Made from `extensions.queues` when it is first used.
     queues: OnceLock<LiveQueueSettings>,
-    pub(crate) relay: crate::released::Relay,
     pub(crate) work: crate::work_queues::WorkQueues,
     /// Shadows and jobs.
     pub things: crate::things::ThingService,
-    /// The operator's commands for the shards.
-    pub commands: crate::shard::api::Commands,
     /// Which nodes do not answer.
     pub(crate) silences: Silences,
     /// How long QoS 2 messages wait for a silent node.
@@ -177,10 +177,8 @@ impl NodeShared {
             refusals: Refusals::default(),
             grants: Arc::default(),
             queues: OnceLock::new(),
-            relay: <_>::default(),
             work: <_>::default(),
             things: <_>::default(),
-            commands: <_>::default(),
             silences: Silences::default(),
             doubt: DoubtLimit::new(DoubtLimit::DEFAULT),
             peer_clocks: PeerClocks::default(),
@@ -248,15 +246,13 @@ impl NodeShared {
     }
 
     /// What subscribers may ask for.
-    #[doc(hidden)]
     #[must_use]
     pub fn subscribers(&self) -> &Subscribers {
         &self.subscribers
     }
 
     /// Takes over reloaded quotas. Each shard applies them at the end of its next turn.
-    #[doc(hidden)]
-    pub fn set_realm_quotas(&self, quotas: &[crate::realms::RealmQuota]) {
+    pub fn set_realm_quotas(&self, quotas: &[verge_broker_types::options::RealmQuota]) {
         self.realms.set_quotas(quotas.into());
         self.retained.set_quotas(self.realms.quotas());
     }
@@ -315,7 +311,6 @@ impl NodeShared {
     }
 
     /// Replaces them. Configure each shard afterwards.
-    #[doc(hidden)]
     pub fn set_queues(&self, queues: QueueSettings) {
         self.queues.get_or_init(|| LiveQueueSettings::new(queues)).set(queues);
     }

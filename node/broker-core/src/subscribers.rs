@@ -11,7 +11,6 @@ const UNSUPPORTED: [&str; 4] = ["$stream/", "$s/", "$q/", "$file-response/"];
 
 /// Why a message that matched is not sent. None opens a pending delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Withheld {
     /// A subscription's expression does not hold.
     Filter,

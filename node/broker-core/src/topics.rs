@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use verge_broker_types::scope::Scope;
 use verge_model::{Circle, ClientId};
 use verge_mqtt_proto::TopicName;
 
@@ -13,7 +14,7 @@ use crate::router::narrow::Whence;
 use crate::router::{Matches, Origin};
 use crate::rules::Interest;
 use crate::shared::NodeShared;
-use crate::topic_policy::{RuleOutcome, Scope};
+use crate::topic_policy::RuleOutcome;
 
 /// Places for topics: a few times as many as one thread of a roadside unit meets, 8 B each while
 /// empty. Topics that share a place take turns.
@@ -195,13 +196,13 @@ fn is_request(topic: &str) -> bool {
 mod tests {
     use std::sync::Arc;
 
+    use verge_broker_types::ids::{SessionNo, ShardIndex};
     use verge_model::NodeKey;
     use verge_mqtt_proto::session::{StreamTag, Subscription};
     use verge_mqtt_proto::{QoS, TopicFilter};
 
     use super::*;
     use crate::router::Subscriber;
-    use crate::shard::api::{SessionNo, ShardIndex};
     use crate::topic_policy::TopicRules;
 
     #[test]

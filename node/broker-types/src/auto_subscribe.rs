@@ -43,14 +43,12 @@ impl AutoSubscription {
     }
 
     /// Whether its text, and not a client's name, has a `?`.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_expression(&self) -> bool {
         self.operators.is_some()
     }
 
     /// The filter with its expression, which a client's name must not be able to change.
-    #[doc(hidden)]
     #[must_use]
     pub fn text_for(&self, facts: &Facts<'_>, has_expressions: bool) -> Option<String> {
         let Some(own) = self.operators.filter(|_| has_expressions) else {

@@ -133,7 +133,6 @@ impl EventPayload<'_> {
     }
 
     /// The same, with the client's realm.
-    #[doc(hidden)]
     pub fn to_json_in(&self, realm: Option<&str>) -> Vec<u8> {
         #[derive(Serialize)]
         struct InRealm<'a> {

@@ -1,6 +1,5 @@
 //! The syntax of a topic filter's prefixes.
 
-pub use verge_access::readable::filters::overlap;
 use verge_model::Circle;
 use verge_model::scope::RADIUS_M_MAX;
 use verge_mqtt_proto::topic::share::Share;

@@ -15,7 +15,6 @@ pub mod options;
 pub mod queue;
 pub mod report;
 pub mod rewrite;
-#[doc(hidden)]
 pub mod row_marks;
 pub mod rules;
 pub mod scope;

@@ -50,7 +50,6 @@ pub enum Copying {
 /// `[[realms]]`: what each realm of a name may use at one node. 0 is unlimited.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RealmQuota {
     /// A realm. With a trailing `*`, each realm that begins so.
     pub name: String,
@@ -70,7 +69,6 @@ pub struct RealmQuota {
 
 impl RealmQuota {
     /// The first quota that names a realm. A mountpoint may be written with its `/`.
-    #[doc(hidden)]
     pub fn of<'a>(quotas: &'a [Self], realm: &str) -> Option<&'a Self> {
         quotas.iter().find(|quota| match quota.name.strip_suffix('*') {
             Some(start) => realm.starts_with(start),

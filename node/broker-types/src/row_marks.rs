@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use verge_model::internal::hash::{avalanche, fnv1a};
+use verge_model::hash::{avalanche, fnv1a};
 use verge_model::{Incarnation, NodeKey, UnixMillis};
 use verge_storage::record::OutboxRecord;
 

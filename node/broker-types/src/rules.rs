@@ -39,7 +39,6 @@ impl<'a> RowSource<'a> {
         Self { rule, trace: TraceParent::parse(trace) }
     }
 
-    #[doc(hidden)]
     pub fn text(self) -> Arc<str> {
         self.trace.map_or_else(|| self.rule.into(), |trace| format!("{} {trace}", self.rule).into())
     }

@@ -136,7 +136,6 @@ impl Spans {
 
     /// Records that `node` has planned a message.
     #[cold]
-    #[doc(hidden)]
     pub fn planned(&self, message: &Message, node: NodeKey, end: UnixMillis) {
         let Some(mut parent) = TraceParent::of(message) else { return };
         let id_at = |node: NodeKey| {

@@ -9,7 +9,6 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use verge_config::Config;
-use verge_config::internal::Configuration;
 use verge_lake::commit;
 use verge_lake::delta::DeltaSink;
 use verge_lake::lake::Lake;
@@ -61,7 +60,7 @@ pub struct App {
     node_id: NodeId,
     mesh: SocketAddr,
     admin: SocketAddr,
-    config: Configuration,
+    config: Config,
     uplinks: Uplinks,
     ready: watch::Sender<bool>,
     writer: JoinHandle<()>,
@@ -80,26 +79,9 @@ impl App {
     ///
     /// # Errors
     /// The first of them that cannot be had, in one line that says what to do.
-    pub async fn start(config: Config) -> Result<Self, String> {
-        Self::start_managed(Arc::new(Managed::fixed(&config)), config).await
-    }
-
-    /// The same, for a process that also takes configuration from the mesh.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
-    pub async fn start_managed(managed: Arc<Managed>, config: Config) -> Result<Self, String> {
-        Self::start_with(managed, config.into()).await
-    }
-
-    /// The same with the added keys.
-    #[doc(hidden)]
-    pub async fn start_with(managed: Arc<Managed>, config: Configuration) -> Result<Self, String> {
+    pub async fn start(managed: Arc<Managed>, config: Config) -> Result<Self, String> {
         let started_with = config.clone();
-        let config = Configuration {
-            config: resolve_own(config.config).map_err(|e| e.to_string())?,
-            ..config
-        };
+        let config = resolve_own(config).map_err(|error| error.to_string())?;
         let clock = Clock::start();
         // Nodes share a socket; each upload and query has files of its own.
         descriptors::prepare(0);
@@ -136,18 +118,17 @@ impl App {
         let server = admin_listener.into_std().and_then(AdminServer::of);
         let server = server.map_err(|e| format!("admin address {admin}: {e}"))?.secured(&config)?;
         let server =
-            if config.added.admin.public_tls { server.with_public_tls(None) } else { server };
+            if config.admin.access.public_tls { server.with_public_tls(None) } else { server };
 
         let node = NodeView::of(&core_config.info(), lake.to_string());
         let mut core = MeshCore::new(core_config, restored, clock.now(), rand::random());
         if let Some(stored) = leaves::load(&config, &store).map_err(|e| e.to_string())? {
-            leaves::set_up(&mut core, &config.added.mesh, stored, clock.now());
+            leaves::set_up(&mut core, &config.mesh, stored, clock.now());
         }
         let fleet = trust.restore(&mut core, &store, managed, &config)?;
         let store = Arc::new(store);
         let (stop_tasks, tasks_stopped) = watch::channel(false);
         let disk_watch = tokio::spawn(look_after(Arc::downgrade(&store), tasks_stopped.clone()));
-        let (table_settings, by_table) = watch::channel(config.added.lake.clone());
         let (lake_settings, settings) = watch::channel(config.lake.clone());
         let (crl, crl_reader) = watch::channel(crl_file(&config));
         let prover = trust.prover();
@@ -159,7 +140,6 @@ impl App {
             started_with,
             links: links.clone(),
             lake: lake_settings,
-            tables: table_settings,
             crl,
             guard,
         };
@@ -210,7 +190,7 @@ impl App {
         let upkeep = Upkeep::new(tables, Arc::clone(&sink.counters), tasks_stopped);
         let peer_time = sinks.peer_time.clone();
         let upkeep = upkeep.expiring_by(move || peer_time.earliest(clock.now()));
-        let upkeep = tokio::spawn(upkeep.with_tables(by_table).run(settings.clone()));
+        let upkeep = tokio::spawn(upkeep.run(settings.clone()));
         let receiver = receiver_config(&config.lake);
         let uplinks = Uplinks::new(member, receiver, sink, clock, node, status)
             .following(settings)
@@ -297,7 +277,7 @@ impl App {
 /// Starts the Kafka sources. Their tasks join `consumers`.
 #[allow(unused_variables, reason = "only Kafka sources need most of them")]
 fn start_sources(
-    config: &Configuration,
+    config: &Config,
     lake: &DeltaSink,
     inputs: (&mut Replayers, &watch::Receiver<bool>),
     consumers: &mut JoinSet<()>,
@@ -306,7 +286,7 @@ fn start_sources(
     let views = crate::sources::Sources::start(config, lake, inputs, consumers)
         .map(|it| Some(Arc::new(it) as Arc<dyn SourceViews>));
     #[cfg(not(feature = "kafka"))]
-    let views = config.config.sources.first().map_or(Ok(None), |_| {
+    let views = config.sources.first().map_or(Ok(None), |_| {
         Err(format!("sources: {}", verge_model::feature::MissingFeature::new("kafka")))
     });
     views

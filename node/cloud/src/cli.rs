@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use verge_config::{CommandLine, Config, ConfigError, Loaded, Loader};
+use verge_config::{CommandLine, Config, ConfigError, Loader};
 use verge_lake::query::Format;
 use verge_model::Role;
 use verge_service::fleet::{Local, TokenArgs};
@@ -44,7 +44,12 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Join a mesh and store the messages and rows that its nodes send
-    Run(RunArgs),
+    Run {
+        #[command(flatten)]
+        args: RunArgs,
+        #[command(flatten)]
+        token: TokenArgs,
+    },
     /// Query the tables of a lake with SQL
     ///
     /// Tables are named after their directories; what uplink.select matches is in `messages`.
@@ -52,13 +57,14 @@ pub enum Command {
     /// arrow_cast(payload, 'Utf8') as text. The column json has the text of JSON payloads.
     Query(QueryArgs),
     /// Validate a configuration, and try the connection of each of its sinks and sources
-    Check(RunArgs),
+    Check(CheckArgs),
     /// Backups of nodes in an object store
     #[command(subcommand)]
     Backup(BackupCommand),
     /// Completions and manual pages
     #[command(flatten)]
     Manual(verge_service::manual::ManualCommand),
+    Erase(crate::erase::EraseArgs),
 }
 
 /// Options of `verge-cloud run`.
@@ -90,6 +96,19 @@ pub struct RunArgs {
     pub set: Vec<String>,
 }
 
+/// Options of `verge-cloud check`.
+#[derive(Debug, Args)]
+pub struct CheckArgs {
+    #[command(flatten)]
+    pub args: RunArgs,
+    /// The same as --config
+    #[arg(conflicts_with = "config")]
+    pub file: Option<PathBuf>,
+    /// Fail if a named file cannot be used, instead of warning
+    #[arg(long)]
+    pub strict: bool,
+}
+
 /// Options of `verge-cloud query`.
 #[derive(Debug, Clone, Args)]
 pub struct QueryArgs {
@@ -110,7 +129,7 @@ impl RunArgs {
     /// # Errors
     /// The first thing that is wrong, in one line.
     pub fn load(&self, env: impl Iterator<Item = (String, String)>) -> Result<Config, ConfigError> {
-        Ok(finish(self.loader(env)?)?.config)
+        finish(self.loader(env)?)
     }
 
     /// These options and the environment, as the sources of a managed node.
@@ -147,22 +166,20 @@ impl Local for Sources {
         Ok(self.1.add_to(self.0.loader(verge_runtime::command::environment())?))
     }
 
-    fn finish(&self, loader: Loader) -> Result<Loaded, ConfigError> {
+    fn finish(&self, loader: Loader) -> Result<Config, ConfigError> {
         finish(loader)
     }
 }
 
-fn finish(loader: Loader) -> Result<Loaded, ConfigError> {
-    let loaded = loader.finish(Role::Cloud)?;
-    let config = &loaded.config;
+fn finish(loader: Loader) -> Result<Config, ConfigError> {
+    let config = loader.resolve(Role::Cloud)?;
     if config.node.role != Role::Cloud {
         return Err(ConfigError::Conflict(format!(
             "node.role = \"{}\": run this with `verge run`",
             config.node.role
         )));
     }
-    verge_config::check(config)?;
-    Ok(loaded)
+    config.checked()
 }
 
 /// The lake that `query` asks when none is named: the one `run` writes without options.
@@ -172,7 +189,7 @@ fn finish(loader: Loader) -> Result<Loaded, ConfigError> {
 pub fn default_lake(env: impl Iterator<Item = (String, String)>) -> Result<String, ConfigError> {
     let mut loader = Loader::new();
     loader.env(env);
-    Ok(loader.finish(Role::Cloud)?.config.lake.dir)
+    Ok(loader.resolve(Role::Cloud)?.lake.dir)
 }
 
 #[cfg(test)]
@@ -183,12 +200,9 @@ mod tests {
 
     fn run(line: &str) -> Result<Config, String> {
         let words = ["verge-cloud", "run"].into_iter().chain(line.split_whitespace());
-        match Cli::try_parse_from(words).map_err(|e| e.to_string())?.command {
-            Command::Run(args) => args.load(std::iter::empty()).map_err(|e| e.to_string()),
-            Command::Query(_) | Command::Check(_) | Command::Backup(_) | Command::Manual(_) => {
-                Err("that is no run".to_owned())
-            }
-        }
+        let command = Cli::try_parse_from(words).map_err(|e| e.to_string())?.command;
+        let Command::Run { args, .. } = command else { panic!("{command:?}") };
+        args.load(std::iter::empty()).map_err(|e| e.to_string())
     }
 
     #[test]

@@ -16,8 +16,7 @@ use crate::cli::default_lake;
 /// are gone. A row is the vehicle's if its username says so, or else its ClientId. A row without
 /// either is the vehicle's if it has the name as a value or a topic level. Older rows that arrive
 /// later stay out.
-#[derive(Debug, clap::Parser)]
-#[command(name = "erase")]
+#[derive(Debug, clap::Args)]
 pub struct EraseArgs {
     /// The vehicle's authenticated name, or its ClientId if it has none
     #[arg(long, visible_alias = "client-id", allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use verge_config::Config;
-use verge_config::internal::Configuration;
-use verge_mesh::LinkKind;
+use verge_mesh_proto::LinkKind;
 use verge_mesh_proto::settings::Setting;
 use verge_model::NodeId;
 use verge_service::admin::guard::Rules;
@@ -51,14 +50,10 @@ pub fn problems(config: &Config) -> Vec<String> {
 
 impl Host for CloudHost {
     fn config(&self) -> Config {
-        self.reloader.in_effect.borrow().config.clone()
+        self.reloader.in_effect.borrow().clone()
     }
 
-    fn reload(&self, wanted: Config) -> Result<(), Cause> {
-        self.reconfigure(wanted.into())
-    }
-
-    fn reconfigure(&self, wanted: Configuration) -> Result<(), Cause> {
+    fn reconfigure(&self, wanted: Config) -> Result<(), Cause> {
         Ok(self.reloader.apply(&wanted)?)
     }
 

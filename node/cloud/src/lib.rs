@@ -17,7 +17,6 @@ pub mod app;
 pub mod backup;
 pub mod cli;
 mod dead_letters;
-#[doc(hidden)]
 pub mod erase;
 mod fleet;
 mod lake_id;
@@ -33,7 +32,3 @@ pub mod sources;
 pub mod status;
 mod trust;
 pub mod uplinks;
-
-pub use verge_lake::{
-    commit as receive, delta, health, ingest as sink, json, lake, log, query, schema,
-};

@@ -14,13 +14,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use verge_cloud::app::App;
 use verge_cloud::backup::{self, BackupCommand};
-use verge_cloud::cli::{Cli, Command, FEATURES, QueryArgs, RunArgs, default_lake};
-use verge_cloud::erase::EraseArgs;
+use verge_cloud::cli::{CheckArgs, Cli, Command, FEATURES, QueryArgs, RunArgs, default_lake};
 use verge_cloud::reload::Reloader;
 use verge_cloud::sinks;
 #[cfg(feature = "kafka")]
-use verge_cloud::sources::check_with as check_source;
-use verge_config::internal::Configuration;
+use verge_cloud::sources::check as check_source;
+use verge_config::Config;
 use verge_lake::delta::DeltaSink;
 use verge_lake::lake::Lake;
 use verge_lake::log;
@@ -30,7 +29,7 @@ use verge_runtime::command::{Failure, environment};
 use verge_runtime::private::Readers;
 use verge_service::fleet::{Managed, TokenArgs, report_problems};
 use verge_service::telemetry;
-use verge_service::version::{matches, parsed, with_args};
+use verge_service::version::parse_args;
 
 /// Sinks allocate and free many small values, for which glibc takes a third of their time.
 #[global_allocator]
@@ -46,43 +45,22 @@ const STACK_BYTES: usize = 64 << 20;
 /// Whether SIGTERM or SIGINT has arrived, which goes before a restart.
 static IS_STOPPED: AtomicBool = AtomicBool::new(false);
 
-#[derive(clap::Args)]
-struct CheckArgs {
-    /// The same as --config
-    #[arg(conflicts_with = "config")]
-    file: Option<std::path::PathBuf>,
-    /// Fail if a named file cannot be used, instead of warning
-    #[arg(long)]
-    strict: bool,
-}
-
-fn command() -> clap::Command {
-    Cli::command()
-        .subcommand(EraseArgs::command())
-        .mut_subcommand("run", with_args::<TokenArgs>)
-        .mut_subcommand("check", with_args::<CheckArgs>)
-}
-
 fn main() -> ExitCode {
     Readers::Group.for_new_files();
     if let Some(code) = verge_cloud::admin::run_query_worker_if_asked() {
         return code;
     }
-    let all = matches(command(), COMMIT, FEATURES);
-    let done = match all.subcommand().expect("a subcommand is required") {
-        ("erase", args) => runtime().and_then(|it| it.block_on(parsed::<EraseArgs>(args).run())),
-        (_, more) => perform(parsed::<Cli>(&all).command, more),
-    };
+    let done = perform(parse_args::<Cli>(Cli::command(), COMMIT, FEATURES).command);
     done.map_or_else(|failure| failure.report("verge-cloud"), |()| ExitCode::SUCCESS)
 }
 
-/// `more` has the options that were added to a released command.
-fn perform(chosen: Command, more: &clap::ArgMatches) -> Result<(), Failure> {
+fn perform(chosen: Command) -> Result<(), Failure> {
     match chosen {
-        Command::Run(args) => Managed::supervise(args.sources(parsed(more)), run),
+        Command::Run { args, token } => Managed::supervise(args.sources(token), run),
+        Command::Erase(args) => runtime()?.block_on(args.run()),
         Command::Query(args) => on_large_stack(move || ask(&args)),
-        Command::Check(args) => check(args, parsed(more)),
-        Command::Manual(manual) => manual.run(command()),
+        Command::Check(args) => check(args),
+        Command::Manual(manual) => manual.run(Cli::command()),
         Command::Backup(command) => {
             Readers::Owner.for_new_files();
             back_up(&command)
@@ -90,7 +68,7 @@ fn perform(chosen: Command, more: &clap::ArgMatches) -> Result<(), Failure> {
     }
 }
 
-fn run(managed: &Arc<Managed>, config: Configuration) -> Result<(), Failure> {
+fn run(managed: &Arc<Managed>, config: Config) -> Result<(), Failure> {
     let mut section = config.log.clone();
     section.level = log::with_quiet_libraries(&section.level);
     telemetry::init(&section).map_err(Failure::setup)?;
@@ -100,7 +78,7 @@ fn run(managed: &Arc<Managed>, config: Configuration) -> Result<(), Failure> {
         let stop = stop_on_signal(Arc::clone(managed)).map_err(Failure::failed)?;
         // Registered before the start, which can take long, so that SIGHUP never ends the process.
         let hangups = signal(SignalKind::hangup()).map_err(Failure::failed)?;
-        let app = App::start_with(Arc::clone(managed), config).await.map_err(Failure::setup)?;
+        let app = App::start(Arc::clone(managed), config).await.map_err(Failure::setup)?;
         tokio::spawn(reload_on_signal(hangups, Arc::clone(managed), app.reloader()));
         let mut stdout = io::stdout().lock();
         // A supervisor that does not read is no reason to end.
@@ -116,15 +94,14 @@ fn run(managed: &Arc<Managed>, config: Configuration) -> Result<(), Failure> {
 }
 
 /// Prints one line for each sink and source.
-fn check(args: RunArgs, more: CheckArgs) -> Result<(), Failure> {
-    let sources =
-        RunArgs { config: args.config.or(more.file), ..args }.sources(TokenArgs::default());
+fn check(options: CheckArgs) -> Result<(), Failure> {
+    let CheckArgs { args, file, strict } = options;
+    let sources = RunArgs { config: args.config.or(file), ..args }.sources(TokenArgs::default());
     let (loaded, mut problems) =
-        Managed::examine(sources, |whole| verge_cloud::app::problems(whole))
-            .map_err(Failure::setup)?;
+        Managed::examine(sources, verge_cloud::app::problems).map_err(Failure::setup)?;
     // Those get a line each below.
     problems.retain(|it| !it.starts_with("sinks") && !it.starts_with("sources"));
-    report_problems(&problems, more.strict)?;
+    report_problems(&problems, strict)?;
     let (config, runtime) = (loaded, runtime()?);
     if config.traces.otlp_url.is_some() && cfg!(not(feature = "otlp")) {
         return Err(Failure::setup(format!("traces.otlp_url: {}", MissingFeature::new("otlp"))));
@@ -132,10 +109,10 @@ fn check(args: RunArgs, more: CheckArgs) -> Result<(), Failure> {
     let lake = DeltaSink::new(config.lake.dir.parse().map_err(Failure::setup)?);
     let checks = config.sinks.iter().enumerate().map(|(index, sink)| {
         let title = format!("{} ({})", sink.name, sink.kind.as_str());
-        let (added, lake) = (config.added.sink(index), &lake);
-        async move { (title, sinks::check_with(index, (sink, &added), lake).await) }.boxed_local()
+        let lake = &lake;
+        async move { (title, sinks::check(index, sink, lake).await) }.boxed_local()
     });
-    let checks = checks.chain(config.config.sources.iter().enumerate().map(|(index, source)| {
+    let checks = checks.chain(config.sources.iter().enumerate().map(|(index, source)| {
         let title = format!("{} (source)", source.name);
         let outcome = check_source(index, &config);
         outcome.map(|it| (title, it.map_err(|error| error.to_string()))).boxed_local()
@@ -157,7 +134,7 @@ fn check(args: RunArgs, more: CheckArgs) -> Result<(), Failure> {
 }
 
 #[cfg(not(feature = "kafka"))]
-async fn check_source(_: usize, _: &Configuration) -> Result<(), MissingFeature> {
+async fn check_source(_: usize, _: &Config) -> Result<(), MissingFeature> {
     Err(MissingFeature::new("kafka"))
 }
 

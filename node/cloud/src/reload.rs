@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use verge_config::internal::{AddedLake, Configuration};
 use verge_config::sections::LakeSection;
 use verge_config::{Config, ConfigError};
 use verge_mesh::Links;
@@ -17,35 +16,28 @@ use crate::trust::crl_file;
 /// Reloads a running [`App`](crate::app::App).
 #[derive(Clone)]
 pub struct Reloader {
-    pub(crate) started_with: Configuration,
-    pub(crate) in_effect: watch::Sender<Configuration>,
+    pub(crate) started_with: Config,
+    pub(crate) in_effect: watch::Sender<Config>,
     pub(crate) fleet: Arc<verge_service::fleet::Fleet>,
     pub(crate) links: Links,
     pub(crate) lake: watch::Sender<LakeSection>,
-    pub(crate) tables: watch::Sender<AddedLake>,
     pub(crate) crl: watch::Sender<Option<PathBuf>>,
     pub(crate) guard: Arc<Guard>,
 }
 
 impl Reloader {
-    /// Applies a configuration, and logs the outcome. This reads files. On any error nothing changes.
-    pub fn reload(&self, wanted: Result<Config, ConfigError>) {
-        self.reconfigure(wanted.map(Configuration::from));
-    }
-
     /// Applies the lake and admin settings, reads the mesh certificates and the CRL again, and closes
     /// the links of peers that they no longer admit. Logs the outcome. On any error nothing changes.
     ///
     /// This reads files, so call it where blocking is allowed.
-    #[doc(hidden)]
-    pub fn reconfigure(&self, wanted: Result<Configuration, ConfigError>) {
+    pub fn reconfigure(&self, wanted: Result<Config, ConfigError>) {
         let applied = wanted.map_err(|error| error.to_string()).and_then(|new| self.apply(&new));
         if let Err(error) = applied {
             tracing::warn!(%error, "reload failed; the previous configuration stays in effect");
         }
     }
 
-    pub(crate) fn apply(&self, wanted: &Configuration) -> Result<(), String> {
+    pub(crate) fn apply(&self, wanted: &Config) -> Result<(), String> {
         let admin = Rules::load(wanted).map_err(|error| error.to_string())?;
         let level = level(wanted).map_err(|error| error.to_string())?;
         let mut links_closed = 0;
@@ -58,7 +50,6 @@ impl Reloader {
         }
         self.guard.replace(admin);
         self.lake.send_replace(wanted.lake.clone());
-        self.tables.send_replace(wanted.added.lake.clone());
         level.apply();
         let mut keys = self.in_effect.borrow().differences(wanted);
         self.in_effect.send_modify(|config| {

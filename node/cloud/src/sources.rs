@@ -23,7 +23,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use verge_config::Config;
 use verge_config::dataflow::SourceSection;
-use verge_config::internal::Configuration;
 use verge_connect::kafka::{client_config, reach};
 use verge_connect::web::blocking;
 use verge_lake::delta::DeltaSink;
@@ -101,13 +100,13 @@ pub(crate) struct Sources {
 
 impl Sources {
     pub(crate) fn start(
-        config: &Configuration,
+        config: &Config,
         lake: &DeltaSink,
         (replayers, stop): (&mut Replayers, &watch::Receiver<bool>),
         consumers: &mut JoinSet<()>,
     ) -> Result<Self, String> {
         let (mut all, mut tasks) = (Vec::new(), JoinSet::new());
-        for (index, section) in config.config.sources.iter().enumerate() {
+        for (index, section) in config.sources.iter().enumerate() {
             let source = Arc::new(Source::new(&format!("sources[{index}]"), section, config)?);
             let (running, failing, lake) = (Arc::clone(&source), Arc::clone(&source), lake.clone());
             let saved = SavedOffsets::new(lake.tables().lake(), &source.client);
@@ -153,38 +152,27 @@ impl SourceViews for Sources {
     }
 }
 
-/// Tries both connections of the source with this index. It joins no consumer group.
-///
-/// # Errors
-/// One line with the cause.
-pub async fn check(index: usize, config: &Config) -> Result<(), String> {
-    check_with(index, &config.clone().into()).await.map_err(|it| it.to_string())
-}
-
 /// What a source cannot use.
-#[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum CheckError {
     #[error("{0}")]
-    Configuration(String),
+    Setup(String),
     #[error("bridge: {0}")]
     Bridge(#[from] verge_service::bridge::CheckError),
     #[error("{0}")]
     Kafka(String),
 }
 
-/// The same with the added keys. It tries each address of the bridge.
-#[doc(hidden)]
-pub async fn check_with(index: usize, config: &Configuration) -> Result<(), CheckError> {
-    let source = Source::new(&format!("sources[{index}]"), &config.config.sources[index], config)
-        .map_err(CheckError::Configuration)?;
+/// Tries Kafka and each address of the bridge, for the source with this index. It joins no consumer group.
+pub async fn check(index: usize, config: &Config) -> Result<(), CheckError> {
+    let source = Source::new(&format!("sources[{index}]"), &config.sources[index], config)
+        .map_err(CheckError::Setup)?;
     source.bridge.check("check").await?;
     blocking(move || source.check_topics()).await.map_err(CheckError::Kafka)
 }
 
 impl Source {
-    fn new(key: &str, section: &SourceSection, config: &Configuration) -> Result<Self, String> {
+    fn new(key: &str, section: &SourceSection, config: &Config) -> Result<Self, String> {
         let secret =
             Secret::load(key, section.secret_file.as_deref(), section.secret_env.as_deref())?;
         let account = (section.username.as_deref(), secret.as_ref().map(Secret::expose));
@@ -211,7 +199,6 @@ impl Source {
             client: client.map_err(|cause| format!("{key}.{cause}"))?,
             node: config.node.id.clone(),
             bridge: Bridge::new(&format!("bridges[{index}]"), bridge, config.node.id.as_str())?
-                .with_fallbacks(&config.added.bridge(index))
                 .into(),
             is_retained: bridge.retain == "true",
             counts: <_>::default(),
@@ -401,7 +388,11 @@ impl Source {
                 self.note_failure(Side::Delivery, cause);
                 return None;
             }
-            Report::Working | Report::Received(..) | Report::Unsubscribed | _ => {
+            Report::Working
+            | Report::Received(..)
+            | Report::Unsubscribed
+            | Report::Subscribed
+            | Report::Retired(_) => {
                 self.is_failing[Side::Delivery as usize].store(false, Ordering::Relaxed);
                 return None;
             }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use verge_config::Config;
-use verge_config::internal::Configuration;
 use verge_mesh::prover::RelayProver;
 use verge_mesh::{Links, MeshIdentity};
 use verge_mesh_proto::MeshCore;
@@ -45,12 +44,12 @@ impl Trust {
         core: &mut MeshCore,
         store: &dyn Store,
         managed: Arc<Managed>,
-        config: &Configuration,
+        config: &Config,
     ) -> Result<Arc<Fleet>, String> {
         managed.seed(store).map_err(|error| error.to_string())?;
         let stored = Setting::load_all(store).map_err(|error| error.to_string())?;
         let fleet =
-            Fleet::open_with(managed, config, (Arc::clone(&self.issuers), Arc::default()), &stored)
+            Fleet::open(managed, config, (Arc::clone(&self.issuers), Arc::default()), &stored)
                 .map_err(|error| error.to_string())?;
         core.obey(Arc::clone(fleet.grants()));
         core.open_settings(stored, Arc::<Issuers>::clone(&self.issuers));

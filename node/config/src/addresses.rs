@@ -12,6 +12,7 @@ use verge_model::NodeId;
 use super::endpoint::{Endpoint, HostName};
 use super::security::{ApiKeySection, OperatorSection};
 use super::text::{Span, SpanOrNever, Text};
+use super::topology::Topology;
 
 /// `[mesh]`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -53,6 +54,12 @@ pub struct MeshSection {
     pub late_routes_bytes_max: usize,
     /// How long another node may be absent before it is decommissioned.
     pub forget_after: Text<SpanOrNever>,
+    /// Regional nodes choose for the mesh. `Full` at a unit keeps only that unit linked to all nodes.
+    pub topology: Topology,
+    /// Most other units to which a leaf links.
+    pub neighbours_max: u8,
+    /// Within how long the Wills of a dead idle leaf are published.
+    pub idle_dead_after: Text<Span>,
 }
 
 impl MeshSection {
@@ -111,6 +118,8 @@ pub struct AdminAccess {
     pub peers: Vec<NodeId>,
     /// The URL template of the dashboard's map tiles.
     pub map_tiles: Option<String>,
+    /// Whether `public_listen` has TLS.
+    pub public_tls: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -131,6 +140,9 @@ struct WrittenMesh {
     late_routes_age_max: Text<Span>,
     late_routes_bytes_max: usize,
     forget_after: Text<SpanOrNever>,
+    topology: Topology,
+    neighbours_max: u8,
+    idle_dead_after: Text<Span>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -148,6 +160,7 @@ struct WrittenAdmin {
     audit_file: Option<PathBuf>,
     peers: Vec<NodeId>,
     map_tiles: Option<String>,
+    public_tls: bool,
 }
 
 /// A name takes precedence over the address that it resolved to.
@@ -176,6 +189,9 @@ impl From<WrittenMesh> for MeshSection {
             late_routes_age_max: mesh.late_routes_age_max,
             late_routes_bytes_max: mesh.late_routes_bytes_max,
             forget_after: mesh.forget_after,
+            topology: mesh.topology,
+            neighbours_max: mesh.neighbours_max,
+            idle_dead_after: mesh.idle_dead_after,
         }
     }
 }
@@ -200,6 +216,9 @@ impl From<MeshSection> for WrittenMesh {
             late_routes_age_max: mesh.late_routes_age_max,
             late_routes_bytes_max: mesh.late_routes_bytes_max,
             forget_after: mesh.forget_after,
+            topology: mesh.topology,
+            neighbours_max: mesh.neighbours_max,
+            idle_dead_after: mesh.idle_dead_after,
         }
     }
 }
@@ -218,6 +237,7 @@ impl From<WrittenAdmin> for AdminSection {
             audit_file: admin.audit_file,
             peers: admin.peers,
             map_tiles: admin.map_tiles,
+            public_tls: admin.public_tls,
         };
         match admin.listen.0 {
             Endpoint::Addr(listen) => Self { listen, listen_name: None, access },
@@ -246,6 +266,7 @@ impl From<AdminSection> for WrittenAdmin {
             audit_file: access.audit_file,
             peers: access.peers,
             map_tiles: access.map_tiles,
+            public_tls: access.public_tls,
         }
     }
 }
@@ -254,7 +275,7 @@ impl From<AdminSection> for WrittenAdmin {
 mod tests {
     use verge_model::Role;
 
-    use crate::{Loader, differences, explain};
+    use crate::Loader;
 
     #[test]
     fn names_are_printed_and_compared_as_written() {
@@ -263,14 +284,14 @@ mod tests {
         {
             loader.set(setting).unwrap();
         }
-        let loaded = loader.finish(Role::Rsu).unwrap();
-        let text = explain(&loaded);
+        let loaded = loader.resolve(Role::Rsu).unwrap();
+        let text = loaded.explain();
         for line in [r#"join = ["127.0.0.1:2","seed:1"]"#, r#"advertise = "me:3""#, r#""me:4""#] {
             assert!(text.contains(line), "{text}");
         }
-        let mut resolved = loaded.config.clone();
+        let mut resolved = loaded.clone();
         resolved.mesh.advertise = Some("127.0.0.1:3".parse().unwrap());
         resolved.admin.listen = "127.0.0.2:4".parse().unwrap();
-        assert_eq!(differences(&resolved, &loaded.config), Vec::<String>::new());
+        assert_eq!(resolved.differences(&loaded), Vec::<String>::new());
     }
 }

@@ -37,21 +37,30 @@ const WRITE_BUFFER_BYTES_LEAST: usize = 64 * 1_024;
 /// "The Server MUST allow ClientIDs which are between 1 and 23 UTF-8 encoded bytes in length" [MQTT-3.1.3-5].
 const CLIENT_ID_BYTES_LEAST: usize = 23;
 
-/// Checks what no single value shows.
-///
-/// # Errors
-/// The first thing that does not go together, with the key to change.
-pub fn check(config: &Config) -> Result<(), ConfigError> {
-    numbers(config)?;
-    listeners(config)?;
-    filters(config)?;
-    lake(&config.lake)?;
-    extensions::check(config)?;
-    security::check(config)?;
-    super::fleet::check(config)?;
-    super::files::check(config)?;
-    super::dataflow::check(config)?;
-    mesh(&config.mesh)
+impl Config {
+    /// Checks what no single value shows.
+    ///
+    /// # Errors
+    /// The first thing that does not go together, with the key to change.
+    pub fn checked(self) -> Result<Self, ConfigError> {
+        numbers(&self)?;
+        listeners(&self)?;
+        filters(&self)?;
+        lake(&self.lake)?;
+        extensions::check(&self)?;
+        security::check(&self)?;
+        super::fleet::check(&self)?;
+        super::files::check(&self)?;
+        super::dataflow::check(&self)?;
+        mesh(&self.mesh)?;
+        super::vehicles::check(&self)?;
+        super::radios::check(&self.radios, &self)?;
+        super::dataflow::check_options(&self)?;
+        super::subscribers::check(&self)?;
+        self.usage.check()?;
+        super::topology::check(&self)?;
+        Ok(self)
+    }
 }
 
 pub(crate) fn wrong(text: impl Into<String>) -> Result<(), ConfigError> {
@@ -280,8 +289,8 @@ mod tests {
         for setting in settings {
             loader.set(setting).unwrap();
         }
-        let loaded = loader.finish(Role::Rsu).unwrap();
-        check(&loaded.config).map_or_else(|error| error.to_string(), |()| String::new())
+        let loaded = loader.resolve(Role::Rsu).unwrap();
+        loaded.checked().map_or_else(|error| error.to_string(), |_| String::new())
     }
 
     #[test]
@@ -289,8 +298,8 @@ mod tests {
         let said = |key: &str, item: serde_json::Value| {
             let mut loader = Loader::new();
             loader.flag("test", key, vec![item]);
-            let loaded = loader.finish(Role::Rsu);
-            let checked = loaded.and_then(|loaded| check(&loaded.config));
+            let loaded = loader.resolve(Role::Rsu);
+            let checked = loaded.and_then(crate::Config::checked).map(drop);
             checked.map_or_else(|error| error.to_string(), |()| String::new())
         };
         let cert = |names: &[&str]| json!({"names": names, "cert": "a.pem", "key": "a.key"});

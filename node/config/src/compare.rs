@@ -1,11 +1,9 @@
 //! Compares the running configuration with a new one during a reload.
 
 use super::load::{at, at_mut, keys};
-use crate::configuration::Configuration;
-pub use crate::released::differences;
-pub use crate::released::take_over;
+use crate::Config;
 
-impl Configuration {
+impl Config {
     /// The keys at which they differ.
     #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<String> {
@@ -20,8 +18,8 @@ impl Configuration {
         let (mut merged, from) = (self.tree(), from.tree());
         let Some(value) = at(&from, key) else { return };
         *at_mut(&mut merged, key) = value.clone();
-        if let Ok(merged) = Self::from_tree(merged, self.sources.clone()) {
-            *self = merged;
+        if let Ok(merged) = serde_json::from_value(merged) {
+            *self = Self { origins: std::mem::take(&mut self.origins), ..merged };
         }
     }
 }
@@ -31,7 +29,6 @@ mod tests {
     use verge_model::Role;
 
     use super::*;
-    use crate::Config;
     use crate::Loader;
 
     fn with(settings: &[&str]) -> Config {
@@ -39,18 +36,18 @@ mod tests {
         for setting in settings {
             loader.set(setting).unwrap();
         }
-        loader.finish(Role::Rsu).unwrap().config
+        loader.resolve(Role::Rsu).unwrap()
     }
 
     #[test]
     fn differences_are_named_and_taken_over_one_by_one() {
         let mut one = with(&["node.id=a"]);
         let other = with(&["node.id=a", "listeners=tcp://127.0.0.1:7", "tls.cert=a.pem"]);
-        assert_eq!(differences(&one, &one), Vec::<String>::new());
-        assert_eq!(differences(&one, &other), ["listeners", "tls.cert"]);
-        take_over(&mut one, &other, "listeners");
-        assert_eq!(differences(&one, &other), ["tls.cert"]);
-        take_over(&mut one, &other, "tls.cert");
-        assert_eq!(one, other);
+        assert_eq!(one.differences(&one), Vec::<String>::new());
+        assert_eq!(one.differences(&other), ["listeners", "tls.cert"]);
+        one.take_over(&other, "listeners");
+        assert_eq!(one.differences(&other), ["tls.cert"]);
+        one.take_over(&other, "tls.cert");
+        assert_eq!(one.tree(), other.tree());
     }
 }

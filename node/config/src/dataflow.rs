@@ -1,8 +1,8 @@
 //! The sections of rules, schemas, and the systems that rows go to and come from.
 
-pub(crate) mod added;
 mod check;
 mod keys;
+mod options;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,6 +14,8 @@ use verge_rules::action::PublishSpec;
 
 pub(crate) use self::check::check;
 pub(crate) use self::keys::{KEYS, applies};
+pub(crate) use self::options::check as check_options;
+pub use self::options::{RecordTime, TableSection};
 use super::text::{Span, Text};
 
 /// `[[schemas]]`
@@ -71,6 +73,8 @@ pub struct WebhookSection {
     pub order_key: String,
     /// Most requests at once.
     pub parallel: usize,
+    /// See [`SinkSection::order_field`].
+    pub order_field: Option<String>,
 }
 
 /// The method of a webhook's requests.
@@ -123,12 +127,13 @@ pub struct BridgeSection {
     pub client_id: Option<String>,
     /// The template of the outgoing Message Expiry Interval, in place of the row's own.
     pub expiry: Option<String>,
+    /// Tried in turn when a connection fails.
+    pub fallback_urls: Vec<String>,
 }
 
 /// An entry of `bridges.remap`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Remap {
     /// The topics of the other broker that it applies to.
     pub filter: String,
@@ -191,6 +196,18 @@ pub struct SinkSection {
     pub linger: Text<Span>,
     /// Time for one write.
     pub timeout: Text<Span>,
+    /// A field to add to each row, with a number that orders the rows of its client.
+    pub order_field: Option<String>,
+    /// How long rows wait for those that a client has left at its previous node.
+    pub order_wait: Text<Span>,
+    /// The columns of a unique key. A row replaces an older one with the same values.
+    pub upsert: Vec<String>,
+    /// The id with which Schema Registry's framing begins each value.
+    pub schema_id: Option<u32>,
+    /// The place of a Protobuf message type in that schema.
+    pub message_indexes: Vec<u32>,
+    /// The time of Kafka's records.
+    pub record_time: RecordTime,
 }
 
 /// What a sink writes to.
@@ -287,6 +304,7 @@ impl Default for WebhookSection {
             timeout: Text(Span(Duration::from_secs(10))),
             order_key: "${clientid}".to_owned(),
             parallel: 16,
+            order_field: None,
         }
     }
 }
@@ -312,6 +330,7 @@ impl Default for BridgeSection {
             remap: Vec::new(),
             client_id: None,
             expiry: None,
+            fallback_urls: Vec::new(),
         }
     }
 }
@@ -350,6 +369,12 @@ impl Default for SinkSection {
             batch_rows_max: 16_384,
             linger: Text(Span(Duration::from_millis(100))),
             timeout: Text(Span(Duration::from_secs(30))),
+            order_field: None,
+            order_wait: Text(Span(Duration::from_secs(10))),
+            upsert: Vec::new(),
+            schema_id: None,
+            message_indexes: Vec::new(),
+            record_time: RecordTime::Rule,
         }
     }
 }

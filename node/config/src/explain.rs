@@ -8,15 +8,13 @@ use super::keys::{KEYS, Kind, has_field, meaning};
 use super::load::{self};
 use super::sections::Config;
 use super::security::{BackendKind, backend_keys};
-use crate::configuration::Configuration;
-pub use crate::released::explain;
 
-impl Configuration {
+impl Config {
     /// The whole configuration as text: valid TOML, with a comment on each line.
     #[must_use]
     pub fn explain(&self) -> String {
         let tree = self.shown_tree();
-        let mut out = summary(&self.config);
+        let mut out = summary(self);
         let mut open = String::new();
         // The keys of a list's entries are not in the tree.
         let top_level = KEYS.iter().filter(|(key, ..)| load::at(&tree, key).is_some());
@@ -34,7 +32,7 @@ impl Configuration {
                 true => format!("# {name} is not set"),
                 false => format!("{name} = {value}"),
             };
-            let place = self.sources.get(key).map(|place| format!(" (from {place})"));
+            let place = self.origins.get(key).map(|place| format!(" (from {place})"));
             let _ = writeln!(out, "{line:width$} # {}{}", meaning(key), place.unwrap_or_default());
         }
         for (key, ..) in lists {
@@ -65,7 +63,7 @@ impl Configuration {
         let defaults = crate::Loader::new().resolve(self.node.role);
         let (tree, mut out) = (self.shown_tree(), String::new());
         let mut keys = defaults.map(|it| it.differences(self)).unwrap_or_default();
-        keys.retain(|key| self.sources.contains_key(key));
+        keys.retain(|key| self.origins.contains_key(key));
         for key in keys {
             let value = match load::at(&tree, &key) {
                 Some(Value::Array(all)) if crate::keys::kind(&key) == Some(Kind::Tables) => {
@@ -73,7 +71,7 @@ impl Configuration {
                 }
                 value => format!("{key} = {}", value.unwrap_or(&Value::Null)),
             };
-            let place = self.sources[&key].to_string().replace(char::is_control, " ");
+            let place = self.origins[&key].to_string().replace(char::is_control, " ");
             let _ = writeln!(out, "#   {value} (from {place})");
         }
         match out.is_empty() {
@@ -138,7 +136,6 @@ mod tests {
     use serde_json::json;
     use verge_model::Role;
 
-    use super::*;
     use crate::Loader;
 
     #[test]
@@ -152,8 +149,8 @@ mod tests {
         loader.set("uplink.select=a/#,b/+").unwrap();
         loader.flag("test", "tls.certificates", vec![named]);
         loader.flag("test", "listeners", vec![listener]);
-        let loaded = loader.finish(Role::Regional).unwrap();
-        let text = explain(&loaded);
+        let loaded = loader.resolve(Role::Regional).unwrap();
+        let text = loaded.explain();
         let line = text.lines().find(|line| line.starts_with("connect_rate_max = 50 ")).unwrap();
         assert!(line.contains("# maximum CONNECTs per second"), "{line}");
         assert!(text.contains("\"rsu-1\"") && text.contains("(from --set)"), "{text}");
@@ -162,6 +159,6 @@ mod tests {
         std::fs::write(file.path(), text).unwrap();
         let mut again = Loader::new();
         again.file(file.path()).unwrap();
-        assert_eq!(again.finish(Role::Rsu).unwrap().config, loaded.config);
+        assert_eq!(again.resolve(Role::Rsu).unwrap().tree(), loaded.tree());
     }
 }

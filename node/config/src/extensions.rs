@@ -182,6 +182,8 @@ pub struct RetainedSection {
     pub messages_max: usize,
     /// Most bytes of retained messages.
     pub bytes_max: usize,
+    /// A leaf keeps their values although none of its clients subscribes to them.
+    pub pinned_filters: Vec<String>,
 }
 
 /// `[shared]`
@@ -292,6 +294,10 @@ pub struct SessionRuleSection {
     /// What is done when the queue of one of these sessions is full.
     #[serde(default)]
     pub queue_policy: Option<Text<QueuePolicy>>,
+    /// In place of `session.deliver_rate_max`.
+    pub deliver_rate_max: Option<u32>,
+    /// In place of `session.deliver_bytes_rate_max`.
+    pub deliver_bytes_rate_max: Option<u64>,
 }
 
 /// `[[share_groups]]`
@@ -312,7 +318,7 @@ mod tests {
     use serde_json::json;
     use verge_model::Role;
 
-    use crate::{Loader, check, explain};
+    use crate::Loader;
 
     /// What is said of a configuration with these settings, and these lists.
     fn complaint(settings: &[&str], lists: &[(&str, serde_json::Value)]) -> String {
@@ -323,8 +329,8 @@ mod tests {
         for (key, list) in lists {
             loader.flag("test", key, list.clone());
         }
-        let loaded = loader.finish(Role::Rsu);
-        let checked = loaded.and_then(|loaded| check(&loaded.config));
+        let loaded = loader.resolve(Role::Rsu);
+        let checked = loaded.and_then(crate::Config::checked).map(drop);
         checked.map_or_else(|error| error.to_string(), |()| String::new())
     }
 
@@ -405,7 +411,7 @@ mod tests {
         assert_eq!(said, "sessions: 65, at most 64");
         let mut loader = Loader::new();
         loader.flag("test", "sessions", json!([{"users": "city", "promise": "buffered"}]));
-        let text = explain(&loader.finish(Role::Rsu).unwrap());
+        let text = loader.resolve(Role::Rsu).unwrap().explain();
         assert!(text.contains("[[sessions]]") && text.contains("users = \"city\""), "{text}");
     }
 
@@ -422,7 +428,7 @@ mod tests {
         loader.set("queue.age_max=2h").unwrap();
         let rule = json!([{"filter": "a/#", "queue_policy": "drop-oldest"}]);
         loader.flag("test", "topics", rule);
-        let text = explain(&loader.finish(Role::Rsu).unwrap());
+        let text = loader.resolve(Role::Rsu).unwrap().explain();
         for line in ["policy = \"reject\"", "age_max = \"2h\"", "queue_policy = \"drop-oldest\""] {
             assert!(text.contains(line), "{text}");
         }
@@ -434,7 +440,7 @@ mod tests {
         loader.set("shared.strategy=hash-topic").unwrap();
         let groups = json!([{"group": "g", "filter": "a/#", "strategy": "sticky"}]);
         loader.flag("test", "share_groups", groups);
-        let text = explain(&loader.finish(Role::Rsu).unwrap());
+        let text = loader.resolve(Role::Rsu).unwrap().explain();
         assert!(text.contains("strategy = \"hash-topic\""), "{text}");
         assert!(text.contains("[[share_groups]]"), "{text}");
     }

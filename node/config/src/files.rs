@@ -11,7 +11,6 @@ use crate::{Config, ConfigError};
 /// Files for updates.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct FilesSection {
     /// Where clients download them.
     pub listen: Option<SocketAddr>,
@@ -70,6 +69,7 @@ impl Config {
     pub fn uses_tls(&self) -> bool {
         self.files.listen.is_some() && self.files.tls
             || self.listeners.iter().any(|it| it.url.0.scheme.has_tls())
+            || self.is_public_tls_of_listeners()
     }
 }
 

@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::check::wrong;
-use crate::configuration::Configuration;
-pub use crate::released::comparable;
-pub use crate::released::named_files;
 use crate::text::{Span, Text};
 use crate::{Config, ConfigError, load};
 
@@ -25,7 +22,6 @@ pub const LOCAL_KEYS: [&str; 7] = [
 ];
 
 /// Whether a key cannot be set through the mesh. An issuer must not choose whose programs a node runs.
-#[doc(hidden)]
 #[must_use]
 pub fn is_local(key: &str) -> bool {
     LOCAL_KEYS.contains(&key) || key == "fleet.release_keys"
@@ -54,7 +50,6 @@ const TIMES: std::ops::RangeInclusive<Duration> =
 /// Enrolment, grants and configuration through the mesh.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct FleetSection {
     /// The token with which this node enrols.
     pub join_token_file: Option<PathBuf>,
@@ -74,33 +69,13 @@ pub struct FleetSection {
     pub certificate_lifetime: Text<Span>,
     /// How long after their expiry it renews them.
     pub renew_expired_within: Text<Span>,
-}
-
-/// The added keys of `[fleet]`.
-#[doc(hidden)]
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AddedFleet {
     /// The public keys, in hexadecimal, whose programs this node takes from the mesh.
     pub release_keys: Vec<String>,
-}
-
-impl AddedFleet {
-    pub(crate) fn check(&self) -> Result<(), ConfigError> {
-        let is_key = |it: &String| it.len() == 64 && it.bytes().all(|it| it.is_ascii_hexdigit());
-        match self.release_keys.iter().position(|it| !is_key(it)) {
-            Some(index) => wrong(format!(
-                "fleet.release_keys[{index}]: expected the 64 hexadecimal digits that `verge program key` prints"
-            )),
-            None => Ok(()),
-        }
-    }
 }
 
 /// What happens to a violation of a grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum GrantMode {
     /// It is counted.
     Count,
@@ -120,6 +95,7 @@ impl Default for FleetSection {
             ca_key_passphrase_file: None,
             certificate_lifetime: Text(Span(90 * DAY)),
             renew_expired_within: Text(Span(180 * DAY)),
+            release_keys: Vec::new(),
         }
     }
 }
@@ -133,6 +109,12 @@ pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
         if !TIMES.contains(&span.0) {
             return wrong(format!("fleet.{key} = \"{span}\": between 5 s and 3650 days"));
         }
+    }
+    let is_key = |key: &String| key.len() == 64 && key.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if let Some(index) = fleet.release_keys.iter().position(|key| !is_key(key)) {
+        return wrong(format!(
+            "fleet.release_keys[{index}]: expected the 64 hexadecimal digits that `verge program key` prints"
+        ));
     }
     if fleet.restarts_max == 0 {
         return wrong("fleet.restarts_max = 0: at least 1");
@@ -151,7 +133,7 @@ pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-impl Configuration {
+impl Config {
     /// The configuration as text that is equal for nodes that are configured alike.
     #[must_use]
     pub fn comparable(&self) -> String {
@@ -190,13 +172,12 @@ fn collect_files(key: &str, (place, value): (&str, &Value), found: &mut Vec<(Str
 
 #[cfg(test)]
 mod tests {
-    use super::*;
 
     #[test]
     fn a_choice_whose_key_ends_like_a_file_is_not_a_file() {
         let mut config =
             crate::profile::defaults(verge_model::Role::Regional, "n".parse().unwrap());
         config.tls.client_crl = Some("crl.pem".into());
-        assert_eq!(named_files(&config), [("tls.client_crl".to_owned(), "crl.pem".into())]);
+        assert_eq!(config.named_files(), [("tls.client_crl".to_owned(), "crl.pem".into())]);
     }
 }

@@ -198,8 +198,6 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("session.unsupported_filters", Choice(&["warn", "refuse"]), "what to do with EMQX's $stream/, $s/, $q/ and $file-response/"),
     ("queue.messages_max", Count, "maximum messages queued for a session that is absent or stuck; 0 is unlimited"),
     ("queue.bytes_max", Size, "maximum bytes queued for such a session; 0 is as many as the disk has room for"),
-    #[cfg(test)]
-    ("queue.example_max", Count, "an added key, for tests"),
     ("queue.policy", POLICY, "a full queue drops the new message, drops the oldest of the lowest class, or rejects with 0x97"),
     ("queue.age_max", Duration, "maximum age of a queued message since it was accepted, or never"),
     ("queue.output_bytes_high", Size, "unsent bytes per connection at which delivery from its queue pauses"),
@@ -475,7 +473,7 @@ mod tests {
 
     /// Every key of the configuration types, with its default or sample value.
     fn declared() -> Vec<(String, Value)> {
-        let tree = load::tree(&Loader::new().finish(Role::Rsu).unwrap().config);
+        let tree = Loader::new().resolve(Role::Rsu).unwrap().tree();
         let mut all = Vec::new();
         for key in load::keys(&tree) {
             if kind(&key) == Some(Tables) {

@@ -11,7 +11,6 @@ use super::text::{ListenerUrl, Network, Text};
 
 /// `[[listeners]]`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct ListenerSection {
     /// Scheme, host and port.
     pub url: Text<ListenerUrl>,
@@ -66,6 +65,15 @@ pub struct ListenerSection {
     /// The largest payload that its clients may publish; 0 for any.
     #[serde(default)]
     pub payload_bytes_max: u32,
+    /// Its clients are sent only to listeners of this name.
+    #[serde(default)]
+    pub name: Option<String>,
+    /// Where clients reach it.
+    #[serde(default)]
+    pub advertise: Option<Text<crate::vehicles::Advertise>>,
+    /// Those for terminals.
+    #[serde(flatten)]
+    pub terminals: crate::terminals::TerminalKeys,
 }
 
 impl ListenerSection {
@@ -114,6 +122,9 @@ impl ListenerSection {
             acl_file: None,
             client_certificate: None,
             payload_bytes_max: 0,
+            name: None,
+            advertise: None,
+            terminals: <_>::default(),
         }
     }
 }

@@ -9,7 +9,6 @@ use std::path::Path;
 use serde_json::{Map, Value};
 use verge_model::{NodeId, Role};
 
-use super::configuration::Configuration;
 use super::error::{ConfigError, Source};
 use super::keys::{Kind, kind};
 use super::sections::Config;
@@ -35,15 +34,6 @@ pub struct Setting {
     pub key: String,
     /// Its value.
     pub value: Value,
-}
-
-/// A configuration, and where each value that is not a default came from.
-#[derive(Debug, Clone)]
-pub struct Loaded {
-    /// The configuration.
-    pub config: Config,
-    /// By key.
-    pub sources: BTreeMap<String, Source>,
 }
 
 /// The options of `verge run` or `verge-cloud run` that carry settings.
@@ -185,9 +175,8 @@ impl Loader {
     /// # Errors
     /// The first setting that names no key, or whose value does not fit, or sections that do not
     /// go together.
-    #[doc(hidden)]
-    pub fn resolve(&self, default_role: Role) -> Result<Configuration, ConfigError> {
-        let probe = tree(&profile::defaults(default_role, profile::default_node_id()));
+    pub fn resolve(&self, default_role: Role) -> Result<Config, ConfigError> {
+        let probe = profile::defaults(default_role, profile::default_node_id()).tree();
         let mut settings = Vec::with_capacity(self.settings.len());
         for setting in self.settings.iter().cloned() {
             settings.push(checked(setting, &probe)?);
@@ -197,13 +186,14 @@ impl Loader {
         let id: Option<NodeId> = last(&settings, "node.id");
         let mut defaults = profile::defaults(role, id.unwrap_or_else(profile::default_node_id));
         profile::fit(&mut defaults, last(&settings, "node.memory_bytes_max").unwrap_or(0));
-        let mut merged = tree(&defaults);
-        let mut sources = BTreeMap::new();
+        let mut merged = defaults.tree();
+        let mut origins = BTreeMap::new();
         for Setting { place, key, value } in settings {
             *at_mut(&mut merged, &key) = value;
-            sources.insert(key, place);
+            origins.insert(key, place);
         }
-        Configuration::from_tree(merged, sources)
+        serde_json::from_value(merged)
+            .map(|config| Config { origins, ..config })
             .map_err(|error| ConfigError::Conflict(format!("configuration: {error}")))
     }
 }
@@ -245,7 +235,7 @@ fn checked(setting: Setting, defaults: &Value) -> Result<Setting, ConfigError> {
     let alone = |value: Value| {
         let mut probe = defaults.clone();
         *at_mut(&mut probe, &key) = value;
-        Configuration::from_tree(probe, BTreeMap::new()).map(drop)
+        serde_json::from_value::<Config>(probe).map(drop)
     };
     let value = typed::normalise(&key, kind, value);
     if let Err(error) = alone(value.clone()) {
@@ -313,11 +303,6 @@ pub(crate) fn keys(tree: &Value) -> Vec<String> {
         }
     }
     out
-}
-
-/// The keys of `config`, and the added ones with their defaults.
-pub(crate) fn tree(config: &Config) -> Value {
-    Configuration::from(config.clone()).tree()
 }
 
 pub(crate) fn at<'a>(tree: &'a Value, key: &str) -> Option<&'a Value> {

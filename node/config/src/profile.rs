@@ -68,6 +68,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             flapping_window: secs(60),
             flapping_ban: secs(300),
             failure_delay_max: secs(1),
+            pinned_roles: Vec::new(),
         },
         authz: AuthzSection::default(),
         realms: Vec::new(),
@@ -100,6 +101,11 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             payload_format_checked: false,
             publish_rate_max: 0,
             publish_bytes_rate_max: 0,
+            keep_alive_set_max: secs(0),
+            subscription_filters: false,
+            unsupported_filters: <_>::default(),
+            deliver_rate_max: 0,
+            deliver_bytes_rate_max: 0,
         },
         queue: QueueSection {
             messages_max: 0,
@@ -113,6 +119,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
         retained: RetainedSection {
             messages_max: pick(100_000, 1_000_000),
             bytes_max: pick(64 * MIB, 512 * MIB),
+            pinned_filters: Vec::new(),
         },
         shared: SharedSection {
             strategy: Text(ShareStrategy::LocalFirst),
@@ -141,7 +148,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             linger: secs(30),
             imports_max: pick(1_024, 4_096),
             will: TakeoverWill::Suppress,
-            doubt_max: crate::sections::doubt_max(),
+            doubt_max: Text(Span(verge_broker_types::options::DOUBT_MAX)),
         },
         steering: SteeringSection { enabled: false, margin_m: 50, dwell: secs(2), rest: secs(60) },
         mesh: MeshSection {
@@ -163,6 +170,9 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             forget_after: Text(SpanOrNever(None)),
             late_routes_age_max: secs(600),
             late_routes_bytes_max: pick(16 * MIB, 64 * MIB),
+            topology: crate::topology::Topology::Auto,
+            neighbours_max: 8,
+            idle_dead_after: secs(45),
         },
         storage: StorageSection {
             promise: Text(Promise::Synced),
@@ -193,6 +203,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             batch_rows_max: 4_096,
             batch_bytes_max: MIB,
             linger: Text(Span(Duration::from_millis(200))),
+            keep_sent: secs(3_600),
         },
         lake: LakeSection {
             dir: "./verge-lake".to_owned(),
@@ -202,6 +213,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             vacuum_after: secs(3_600),
             log_retention: secs(3_600),
             upkeep_interval: secs(10),
+            tables: Vec::new(),
         },
         admin: AdminSection {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, ADMIN_PORT)),
@@ -213,7 +225,14 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
         v2x: <_>::default(),
         warnings: <_>::default(),
         signatures: <_>::default(),
-        shutdown: ShutdownSection { deadline: secs(10), server_reference: None },
+        shutdown: ShutdownSection {
+            deadline: secs(10),
+            server_reference: None,
+            redirect: <_>::default(),
+        },
+        radios: Vec::new(),
+        usage: <_>::default(),
+        origins: <_>::default(),
     }
 }
 

@@ -9,7 +9,7 @@ use verge_broker_types::filter::{Prefixed, Within};
 use verge_model::feature::MissingFeature;
 use verge_model::template;
 use verge_mqtt_proto::{TopicFilter, TopicName};
-use verge_v2x::tile::{GEOHASH_LEVELS_MAX, Tile};
+use verge_v2x::tile::GEOHASH_LEVELS_MAX;
 
 use crate::check::wrong;
 use crate::text::{Network, Text};
@@ -24,19 +24,9 @@ const PAYLOAD_BYTES_MAX: usize = 4_096;
 /// Longest name, and longest value of a line of an immediate forward.
 const TEXT_BYTES_MAX: usize = 64;
 
-/// The added keys of `[[topics]]`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AddedTopic {
-    /// The levels that give its messages their place.
-    #[serde(default)]
-    pub tile: Option<Text<Tile>>,
-}
-
 /// `[[radios]]`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RadioSection {
     /// It is the client `radio:NAME`.
     pub name: String,
@@ -66,7 +56,6 @@ pub struct RadioSection {
 /// `[[radios.send]]`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct SendSection {
     /// The messages.
     pub filter: String,

@@ -32,7 +32,7 @@ fn the_manual_lists_every_key_as_the_code_defines_it() {
 /// One Markdown table per section and per list of tables.
 fn reference() -> String {
     let roles = [Role::Rsu, Role::Regional, Role::Cloud];
-    let trees = roles.map(|role| load::tree(&profile::defaults(role, "host".parse().unwrap())));
+    let trees = roles.map(|role| profile::defaults(role, "host".parse().unwrap()).tree());
     let by_role = |key: &str, kind: Kind| {
         let shown = trees.each_ref().map(|tree| show(kind, load::at(tree, key).unwrap()));
         match &shown {
@@ -44,7 +44,7 @@ fn reference() -> String {
     };
     let header = "| Key | Default | Reload | Meaning |\n|---|---|---|---|";
     let (mut out, mut open) = (String::new(), "");
-    for (key, kind, meaning) in KEYS.iter().filter(|(key, ..)| key != "queue.example_max") {
+    for (key, kind, meaning) in KEYS.iter() {
         let (key, kind) = (key.as_str(), *kind);
         if kind == Kind::Tables {
             open = key;

@@ -13,9 +13,11 @@ use verge_broker_types::queue::QueuePolicy;
 use verge_broker_types::scope::Scope;
 use verge_model::wire::Scheme;
 use verge_model::{Class, LatLon, NodeId, Role};
+use verge_mqtt_proto::TopicFilter;
 use verge_rules::RuleSpec;
 use verge_storage::Promise;
 use verge_storage_rocksdb::Profile;
+use verge_v2x::tile::Tile;
 
 pub use super::addresses::{AdminAccess, AdminSection, MeshSection};
 use super::dataflow::{
@@ -30,7 +32,7 @@ use super::security::{AuthzSection, BackendSection, RevocationSection, SettingsS
 use super::text::{Span, SpanOrNever, Text};
 
 /// All settings of a node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// Who the node is.
@@ -42,25 +44,18 @@ pub struct Config {
     /// Who may connect.
     pub auth: AuthSection,
     /// What clients may publish and receive.
-    #[serde(default)]
     pub authz: AuthzSection,
     /// The quotas of realms; the first that matches decides.
-    #[serde(default)]
     pub realms: Vec<verge_broker_types::options::RealmQuota>,
     /// How revoked certificates are found.
-    #[serde(default)]
     pub revocation: RevocationSection,
     /// Who may change replicated settings.
-    #[serde(default)]
     pub settings: SettingsSection,
     /// Enrolment, grants and configuration through the mesh.
-    #[serde(default)]
     pub fleet: super::fleet::FleetSection,
     /// Files for updates.
-    #[serde(default)]
     pub files: super::files::FilesSection,
     /// Shadows and jobs.
-    #[serde(default)]
     pub things: super::things::ThingsSection,
     /// What sessions are granted.
     pub session: SessionSection,
@@ -97,25 +92,18 @@ pub struct Config {
     /// Rules by topic; the first that matches decides.
     pub topics: Vec<TopicSection>,
     /// SQL rules.
-    #[serde(default)]
     pub rules: Vec<RuleSpec>,
     /// Protobuf schemas.
-    #[serde(default)]
     pub schemas: Vec<SchemaSection>,
     /// Payload types that topics require.
-    #[serde(default)]
     pub validations: Vec<ValidationSection>,
     /// HTTP services that rules send rows to.
-    #[serde(default)]
     pub webhooks: Vec<WebhookSection>,
     /// Connections to other brokers.
-    #[serde(default)]
     pub bridges: Vec<BridgeSection>,
     /// Where the rows of rules go; read by `verge-cloud` only.
-    #[serde(default)]
     pub sinks: Vec<SinkSection>,
     /// Kafka topics whose records become messages; read by `verge-cloud` only.
-    #[serde(default)]
     pub sources: Vec<SourceSection>,
     /// What goes to the cloud tier.
     pub uplink: UplinkSection,
@@ -128,16 +116,20 @@ pub struct Config {
     /// Where spans go.
     pub traces: TracesSection,
     /// ETSI messages.
-    #[serde(default)]
     pub v2x: super::v2x::V2xSection,
     /// Who raises warnings.
-    #[serde(default)]
     pub warnings: super::v2x::WarningsSection,
     /// Signatures of ETSI messages.
-    #[serde(default)]
     pub signatures: super::v2x::SignaturesSection,
     /// How the node goes down.
     pub shutdown: ShutdownSection,
+    /// The node's V2X radios.
+    pub radios: Vec<super::radios::RadioSection>,
+    /// How often usage is reported.
+    pub usage: super::usage::UsageSection,
+    /// Where each key was set, unless it has its default.
+    #[serde(skip)]
+    pub origins: std::collections::BTreeMap<String, crate::Source>,
 }
 
 /// `[node]`
@@ -178,6 +170,8 @@ pub struct AuthSection {
     pub flapping_ban: Text<Span>,
     /// The longest delay of a login after failed ones from its address.
     pub failure_delay_max: Text<Span>,
+    /// A leaf keeps their built-in users although none of them has connected there.
+    pub pinned_roles: Vec<String>,
 }
 
 /// Who may connect without credentials.
@@ -254,6 +248,16 @@ pub struct SessionSection {
     pub publish_rate_max: u32,
     /// Most bytes a client may publish in a second.
     pub publish_bytes_rate_max: u64,
+    /// The most to which the Keep Alive of an open connection can be set. It cannot be if this is zero.
+    pub keep_alive_set_max: Text<Span>,
+    /// Whether a `?` in a filter begins an expression.
+    pub subscription_filters: bool,
+    /// What becomes of a filter for something that Verge does not have.
+    pub unsupported_filters: crate::subscribers::UnsupportedFilters,
+    /// Messages a second to a session; 0 is unlimited.
+    pub deliver_rate_max: u32,
+    /// The same for their bytes.
+    pub deliver_bytes_rate_max: u64,
 }
 
 /// What acknowledgements say of second copies.
@@ -267,6 +271,13 @@ pub enum CopiesPromise {
 }
 
 impl SessionSection {
+    /// `keep_alive_set_max`, unless MQTT cannot express it.
+    #[must_use]
+    pub fn keep_alive_set_secs_max(&self) -> Option<u16> {
+        let Text(Span(time)) = self.keep_alive_set_max;
+        u16::try_from(time.as_secs()).ok().filter(|_| time.subsec_nanos() == 0)
+    }
+
     /// How well sessions are kept.
     #[must_use]
     pub fn copying(&self) -> Copying {
@@ -315,15 +326,9 @@ pub struct HandoverSection {
     /// Most imports at once.
     pub imports_max: usize,
     /// Whether the Will of a connection that another node takes over is published.
-    #[serde(default)]
     pub will: TakeoverWill,
     /// How long QoS 2 messages that are in doubt wait for a silent node.
-    #[serde(default = "doubt_max")]
     pub doubt_max: Text<Span>,
-}
-
-pub(crate) fn doubt_max() -> Text<Span> {
-    Text(Span(verge_broker_types::options::DOUBT_MAX))
 }
 
 /// `[steering]`
@@ -388,6 +393,20 @@ impl FromStr for DiskProfile {
 }
 
 impl Config {
+    /// All keys by section, as a file has them.
+    pub(crate) fn tree(&self) -> serde_json::Value {
+        serde_json::to_value(self).expect("a configuration has text keys only")
+    }
+
+    /// The filters of `[[topics]]` that have a tile.
+    #[must_use]
+    pub fn tiles(&self) -> Vec<(TopicFilter, Tile)> {
+        let tile_of = |topic: &TopicSection| {
+            Some((TopicFilter::parse(&topic.filter).ok()?, topic.tile.as_ref()?.0))
+        };
+        self.topics.iter().filter_map(tile_of).collect()
+    }
+
     /// What kind of disk the data directory is on.
     #[must_use]
     pub fn disk_profile(&self) -> Profile {
@@ -431,6 +450,9 @@ pub struct TopicSection {
     /// What is done with them when a queue is full; `None` takes the session's.
     #[serde(default)]
     pub queue_policy: Option<Text<QueuePolicy>>,
+    /// The levels that give its messages their place.
+    #[serde(default)]
+    pub tile: Option<Text<Tile>>,
 }
 
 /// `[uplink]`
@@ -449,6 +471,8 @@ pub struct UplinkSection {
     pub backlog_bytes_max: usize,
     /// Whether all processes of the cloud tier write one lake, so that one acknowledgement is enough.
     pub shared_lake: bool,
+    /// How long a node keeps the rows that it has sent to the lake or a sink.
+    pub keep_sent: Text<Span>,
 }
 
 /// `[lake]`
@@ -469,6 +493,8 @@ pub struct LakeSection {
     pub log_retention: Text<Span>,
     /// How often compaction, vacuum and log trimming are considered.
     pub upkeep_interval: Text<Span>,
+    /// `[[lake.tables]]`
+    pub tables: Vec<crate::dataflow::TableSection>,
 }
 
 /// `[log]`
@@ -509,6 +535,8 @@ pub struct ShutdownSection {
     pub deadline: Text<Span>,
     /// Where clients are sent.
     pub server_reference: Option<String>,
+    /// Which clients are told that the node stops.
+    pub redirect: crate::vehicles::Redirect,
 }
 
 #[cfg(test)]

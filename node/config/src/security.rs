@@ -51,7 +51,6 @@ pub enum DenyAction {
 /// the table of keys explains each.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[expect(missing_docs, reason = "`keys` explains each field, for the manual and `verge check`")]
 pub struct BackendSection {
     #[serde(rename = "type")]
     pub kind: BackendKind,

@@ -1,24 +1,15 @@
-//! The added keys of `[[sessions]]`, and what those of `[session]` say about subscribers.
+//! What `[session]` and `[[sessions]]` say about subscribers.
 
 use serde::{Deserialize, Serialize};
 use verge_broker_types::session_rule::{DeliveryRate, DeliveryRates, RateRule};
 
 use crate::check::wrong;
-use crate::configuration::Configuration;
+use crate::sections::SessionRuleSection;
 use crate::{Config, ConfigError};
-
-/// The added keys of `[[sessions]]`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct AddedSessionRule {
-    deliver_rate_max: Option<u32>,
-    deliver_bytes_rate_max: Option<u64>,
-}
 
 /// `session.unsupported_filters`
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum UnsupportedFilters {
     /// They are granted, and the first of each kind is logged.
     Warn,
@@ -27,31 +18,32 @@ pub enum UnsupportedFilters {
     Refuse,
 }
 
-pub(crate) fn check(added: &[AddedSessionRule], config: &Config) -> Result<(), ConfigError> {
-    for (index, rule) in config.sessions.iter().enumerate() {
-        let has_rate = added.get(index).is_some_and(|added| *added != AddedSessionRule::default());
-        if rule.promise.is_none() && rule.queue_policy.is_none() && !has_rate {
+impl SessionRuleSection {
+    fn has_rate(&self) -> bool {
+        self.deliver_rate_max.is_some() || self.deliver_bytes_rate_max.is_some()
+    }
+}
+
+pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
+    for rule in &config.sessions {
+        if rule.promise.is_none() && rule.queue_policy.is_none() && !rule.has_rate() {
             return wrong("sessions: a rule must set promise, queue_policy or a delivery rate");
         }
     }
     Ok(())
 }
 
-impl Configuration {
+impl Config {
     /// The delivery rates of `[session]` and `[[sessions]]`.
     #[must_use]
     pub fn delivery_rates(&self) -> DeliveryRates {
-        let all = self.config.sessions.iter().zip(&self.added.sessions);
-        let rules =
-            all.filter(|(_, added)| **added != AddedSessionRule::default()).map(|(rule, added)| {
-                RateRule {
-                    clients: rule.clients.clone(),
-                    users: rule.users.clone(),
-                    messages: added.deliver_rate_max,
-                    bytes: added.deliver_bytes_rate_max,
-                }
-            });
-        let session = &self.added.session;
+        let rules = self.sessions.iter().filter(|rule| rule.has_rate()).map(|rule| RateRule {
+            clients: rule.clients.clone(),
+            users: rule.users.clone(),
+            messages: rule.deliver_rate_max,
+            bytes: rule.deliver_bytes_rate_max,
+        });
+        let session = &self.session;
         let otherwise = DeliveryRate {
             messages: session.deliver_rate_max,
             bytes: session.deliver_bytes_rate_max,
@@ -67,11 +59,10 @@ mod tests {
     use super::*;
     use crate::Loader;
 
-    fn load(rules: &str) -> Result<Configuration, ConfigError> {
+    fn load(rules: &str) -> Result<Config, ConfigError> {
         let mut loader = Loader::new();
         loader.set(&format!("sessions=[{rules}]"))?;
-        let loaded = loader.resolve(Role::Rsu)?.with_added_checked()?;
-        crate::check(&loaded.config).map(|()| loaded)
+        loader.resolve(Role::Rsu)?.checked()
     }
 
     #[test]

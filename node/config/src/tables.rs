@@ -15,7 +15,7 @@ use super::sections::{
     ShareGroupSection, TopicSection,
 };
 use super::security::{ApiKeySection, BackendSection, OperatorSection};
-use super::{added, keys, terminals, typed};
+use super::{keys, terminals, typed};
 
 /// The entries of `list` in the form that their type reads.
 pub(crate) fn checked(place: &Source, list: &str, value: Value) -> Result<Value, ConfigError> {
@@ -99,15 +99,7 @@ pub(crate) fn sample(list: &str) -> Value {
 }
 
 /// An entry of `list` with its defaults filled in, if its type accepts it.
-pub(crate) fn complete(list: &str, mut entry: Value) -> Result<Value, serde_json::Error> {
-    let more = added::of_entry(list, &entry).transpose()?;
-    added::strip(list, &mut entry);
-    let mut entry = complete_released(list, entry)?;
-    more.into_iter().for_each(|more| added::join(&mut entry, more));
-    Ok(entry)
-}
-
-fn complete_released(list: &str, entry: Value) -> Result<Value, serde_json::Error> {
+pub(crate) fn complete(list: &str, entry: Value) -> Result<Value, serde_json::Error> {
     match list {
         "listeners" => through::<ListenerSection>(entry),
         "tls.certificates" => through::<CertificateSection>(entry),
@@ -127,7 +119,7 @@ fn complete_released(list: &str, entry: Value) -> Result<Value, serde_json::Erro
         "bridges" => through::<BridgeSection>(entry),
         "sinks" => through::<SinkSection>(entry),
         "sources" => through::<SourceSection>(entry),
-        "lake.tables" => through::<crate::internal::TableSection>(entry),
+        "lake.tables" => through::<crate::dataflow::TableSection>(entry),
         _ => through::<TopicSection>(entry),
     }
 }

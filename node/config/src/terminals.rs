@@ -58,7 +58,6 @@ impl ListenerProtocol {
 /// The keys of `[[listeners]]` that concern terminals.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct TerminalKeys {
     /// What its clients speak.
     pub protocol: ListenerProtocol,
@@ -182,10 +181,10 @@ mod tests {
     fn load(listener: &str) -> Result<String, String> {
         let mut loader = Loader::new();
         loader.set(&format!("listeners=[{{{listener}}}]")).map_err(|it| it.to_string())?;
-        let loaded = loader.resolve(Role::Rsu).and_then(|it| it.with_added_checked());
+        let loaded = loader.resolve(Role::Rsu).and_then(|it| it.checked());
         let loaded = loaded.map_err(|it| it.to_string())?;
-        let (section, added) = loaded.client_listeners().next().unwrap();
-        Ok(format!("{} {}", section.url.0, added.terminals.protocol.as_str()))
+        let section = &loaded.listeners[0];
+        Ok(format!("{} {}", section.url.0, section.terminals.protocol.as_str()))
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
-pub use verge_model::wire::Scheme;
+use verge_model::wire::Scheme;
 
 /// A value read by its [`FromStr`] and written by its [`fmt::Display`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 /// Shadows and jobs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ThingsSection {
     /// Whether the node serves `$aws/things/`.
     pub enabled: bool,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use verge_mqtt_proto::TopicFilter;
 
 use crate::check::wrong;
-use crate::text::{Span, Text};
+use crate::sections::MeshSection;
 use crate::{Config, ConfigError};
 
 const NEIGHBOURS_LIMIT: u8 = 32;
@@ -39,75 +39,30 @@ impl fmt::Display for Topology {
     }
 }
 
-/// The added keys of `[mesh]`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AddedMesh {
-    /// Regional nodes choose for the mesh. `Full` at a unit keeps only that unit linked to all nodes.
-    pub topology: Topology,
-    /// Most other units to which a leaf links.
-    pub neighbours_max: u8,
-    /// Within how long the Wills of a dead idle leaf are published.
-    pub idle_dead_after: Text<Span>,
-}
-
-impl Default for AddedMesh {
-    fn default() -> Self {
-        let idle_dead_after = Text(Span(Duration::from_secs(45)));
-        Self { topology: Topology::Auto, neighbours_max: 8, idle_dead_after }
+pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
+    let MeshSection { topology, neighbours_max, idle_dead_after, .. } = &config.mesh;
+    if *neighbours_max > NEIGHBOURS_LIMIT {
+        return wrong(format!(
+            "mesh.neighbours_max = {neighbours_max}: at most {NEIGHBOURS_LIMIT}"
+        ));
     }
-}
-
-impl AddedMesh {
-    pub(crate) fn check(&self, released: &Config) -> Result<(), ConfigError> {
-        let Self { topology, neighbours_max, idle_dead_after } = self;
-        if *neighbours_max > NEIGHBOURS_LIMIT {
-            return wrong(format!(
-                "mesh.neighbours_max = {neighbours_max}: at most {NEIGHBOURS_LIMIT}"
-            ));
-        }
-        if !IDLE_DEAD_AFTER.contains(&idle_dead_after.0.0) {
-            return wrong(format!(
-                "mesh.idle_dead_after = \"{}\": from 30s to 60s",
-                idle_dead_after.0
-            ));
-        }
-        if *topology == Topology::Leaves && released.mesh.wire_max < 2 {
-            return wrong("mesh.topology = \"leaves\" needs a mesh.wire_max of 2 or more");
-        }
-        Ok(())
+    if !IDLE_DEAD_AFTER.contains(&idle_dead_after.0.0) {
+        return wrong(format!("mesh.idle_dead_after = \"{}\": from 30s to 60s", idle_dead_after.0));
     }
-}
-
-/// The added keys of `[retained]`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AddedRetained {
-    /// A leaf keeps their values although none of its clients subscribes to them.
-    pub pinned_filters: Vec<String>,
-}
-
-impl AddedRetained {
-    pub(crate) fn check(&self) -> Result<(), ConfigError> {
-        if self.pinned_filters.len() > PINS_LIMIT {
-            return wrong(format!("retained.pinned_filters: at most {PINS_LIMIT} filters"));
-        }
-        self.pinned_filters.iter().try_for_each(|filter| match TopicFilter::parse(filter) {
-            Err(cause) => wrong(format!("retained.pinned_filters: {filter:?}: {cause}")),
-            Ok(_) if filter.starts_with('$') => wrong(format!(
-                "retained.pinned_filters: {filter:?}: give a filter without a $ prefix"
-            )),
-            Ok(_) => Ok(()),
-        })
+    if *topology == Topology::Leaves && config.mesh.wire_max < 2 {
+        return wrong("mesh.topology = \"leaves\" needs a mesh.wire_max of 2 or more");
     }
-}
-
-/// The added keys of `[auth]`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AddedAuth {
-    /// A leaf keeps their built-in users although none of them has connected there.
-    pub pinned_roles: Vec<String>,
+    let pinned_filters = &config.retained.pinned_filters;
+    if pinned_filters.len() > PINS_LIMIT {
+        return wrong(format!("retained.pinned_filters: at most {PINS_LIMIT} filters"));
+    }
+    pinned_filters.iter().try_for_each(|filter| match TopicFilter::parse(filter) {
+        Err(cause) => wrong(format!("retained.pinned_filters: {filter:?}: {cause}")),
+        Ok(_) if filter.starts_with('$') => {
+            wrong(format!("retained.pinned_filters: {filter:?}: give a filter without a $ prefix"))
+        }
+        Ok(_) => Ok(()),
+    })
 }
 
 #[cfg(test)]
@@ -126,9 +81,8 @@ mod tests {
             ("retained.pinned_filters=$share/g/a", "without a $ prefix"),
         ] {
             let mut loader = Loader::new();
-            let error = loader
-                .set(setting)
-                .and_then(|()| loader.resolve(Role::Rsu)?.with_added_checked().map(drop));
+            let error =
+                loader.set(setting).and_then(|()| loader.resolve(Role::Rsu)?.checked().map(drop));
             let error = error.unwrap_err().to_string();
             assert!(error.contains(cause), "{error}");
         }

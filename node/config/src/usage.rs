@@ -10,7 +10,6 @@ use crate::text::{Span, Text};
 
 /// `[usage]`
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct UsageSection {
     interval: Option<Text<Span>>,
 }

@@ -53,7 +53,6 @@ impl V2xSection {
 /// `[warnings]`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct WarningsSection {
     /// The filters on which a DENM raises a warning.
     pub topics: Vec<String>,
@@ -67,6 +66,8 @@ pub struct WarningsSection {
     pub per_principal_max: usize,
     /// The roles that may change any warning.
     pub roles: Vec<String>,
+    /// The roles of clients that relay the signed messages of other stations.
+    pub gateway_roles: Vec<String>,
 }
 
 impl Default for WarningsSection {
@@ -79,6 +80,7 @@ impl Default for WarningsSection {
             stored_max,
             per_principal_max,
             roles,
+            gateway_roles: Vec::new(),
         }
     }
 }
@@ -86,7 +88,6 @@ impl Default for WarningsSection {
 /// `[signatures]`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct SignaturesSection {
     /// The filters whose messages are verified, and published whatever their verdict.
     pub verify: Vec<String>,
@@ -153,16 +154,21 @@ pub fn compile(config: &Config) -> Result<V2x, ConfigError> {
         let text = "signatures.roots: set it together with signatures.verify or signatures.require";
         return Err(ConfigError::Conflict(text.to_owned()));
     }
-    let mut settings = Settings::default();
-    settings.topics = filters("warnings.topics", &warnings.topics)?;
-    settings.site_topics = filters("warnings.site_topics", &warnings.site_topics)?;
-    settings.namespace_levels = Some(warnings.namespace_levels).filter(|it| *it > 0);
-    settings.mountpoints =
-        config.listeners.iter().filter_map(|it| shape(it.mountpoint.as_ref()?)).collect();
-    (settings.stored_max, settings.per_principal_max) =
-        (warnings.stored_max, warnings.per_principal_max);
-    settings.roles.clone_from(&warnings.roles);
-    settings.renewal_period_max = signatures.repeated_age_max.0.0 / 2;
+    let settings = Settings {
+        topics: filters("warnings.topics", &warnings.topics)?,
+        site_topics: filters("warnings.site_topics", &warnings.site_topics)?,
+        namespace_levels: Some(warnings.namespace_levels).filter(|levels| *levels > 0),
+        mountpoints: config
+            .listeners
+            .iter()
+            .filter_map(|listener| shape(listener.mountpoint.as_ref()?))
+            .collect(),
+        stored_max: warnings.stored_max,
+        per_principal_max: warnings.per_principal_max,
+        roles: warnings.roles.clone(),
+        renewal_period_max: signatures.repeated_age_max.0.0 / 2,
+        ..Settings::default()
+    };
     let mut v2x = config.v2x.compile()?.with_warnings(settings);
     v2x.signed = SignedTopics::new(
         filters("signatures.verify", &signatures.verify)?,

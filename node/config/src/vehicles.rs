@@ -3,32 +3,17 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use verge_model::Role;
 
 use crate::check::wrong;
 use crate::endpoint::is_host_name;
-use crate::text::{Span, Text};
+use crate::sections::ListenerSection;
+use crate::text::Text;
 use crate::{Config, ConfigError};
 
 const LISTENER_NAME_BYTES_MAX: usize = 64;
-
-/// The added keys of `[[listeners]]`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AddedListener {
-    /// Its clients are sent only to listeners of this name.
-    #[serde(default)]
-    pub name: Option<String>,
-    /// Where clients reach it.
-    #[serde(default)]
-    pub advertise: Option<Text<Advertise>>,
-    /// Those for terminals.
-    #[serde(flatten)]
-    pub terminals: crate::terminals::TerminalKeys,
-}
 
 /// `listeners.advertise`
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,11 +88,29 @@ impl fmt::Display for Advertise {
     }
 }
 
-pub(crate) fn check_listeners(added: &[AddedListener], config: &Config) -> Result<(), ConfigError> {
-    for (listener, section) in added.iter().zip(&config.listeners) {
-        listener.terminals.check(section, config)?;
+pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
+    check_listeners(config)?;
+    if config.session.keep_alive_set_secs_max().is_none() {
+        let Text(time) = config.session.keep_alive_set_max;
+        return wrong(format!(
+            "session.keep_alive_set_max = {time}: whole seconds, at most 65535s"
+        ));
     }
-    for (index, listener) in added.iter().enumerate() {
+    let admin = &config.admin.access;
+    if admin.public_tls && admin.public_listen.is_none() {
+        return wrong("admin.public_tls = true: set admin.public_listen");
+    }
+    if admin.public_tls && !config.is_public_tls_of_listeners() && admin.cert.is_none() {
+        return wrong(
+            "admin.public_tls = true: set tls.cert and tls.key, or admin.cert and admin.key",
+        );
+    }
+    Ok(())
+}
+
+fn check_listeners(config: &Config) -> Result<(), ConfigError> {
+    for (index, listener) in config.listeners.iter().enumerate() {
+        listener.terminals.check(listener, config)?;
         let Some(name) = &listener.name else { continue };
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if !(1..=LISTENER_NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_plain) {
@@ -115,10 +118,10 @@ pub(crate) fn check_listeners(added: &[AddedListener], config: &Config) -> Resul
                 "listeners[{index}].name = {name:?}: 1 to {LISTENER_NAME_BYTES_MAX} letters, digits, '-', '_' and '.'"
             ));
         }
-        let mountpoint = |at: usize| config.listeners.get(at).map(|it| &it.mountpoint);
-        let differs =
-            |at: &usize| added[*at].name == listener.name && mountpoint(*at) != mountpoint(index);
-        if let Some(other) = (0..index).find(differs) {
+        let differs = |other: &ListenerSection| {
+            other.name == listener.name && other.mountpoint != listener.mountpoint
+        };
+        if let Some(other) = config.listeners[..index].iter().position(differs) {
             return wrong(format!(
                 "listeners[{index}].name = {name:?}: listeners[{other}] has that name and another mountpoint"
             ));
@@ -127,96 +130,22 @@ pub(crate) fn check_listeners(added: &[AddedListener], config: &Config) -> Resul
     Ok(())
 }
 
-/// The added keys of `[admin]`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AddedAdmin {
-    /// Whether `public_listen` has TLS.
-    pub public_tls: bool,
-}
-
-impl AddedAdmin {
-    pub(crate) fn check(&self, config: &Config) -> Result<(), ConfigError> {
-        if !self.public_tls {
-            return Ok(());
-        }
-        if config.admin.access.public_listen.is_none() {
-            return wrong("admin.public_tls = true: set admin.public_listen");
-        }
-        if !has_listener_certificate(config) && config.admin.access.cert.is_none() {
-            return wrong(
-                "admin.public_tls = true: set tls.cert and tls.key, or admin.cert and admin.key",
-            );
-        }
-        Ok(())
-    }
-}
-
-pub(crate) fn has_listener_certificate(config: &Config) -> bool {
-    config.node.role != Role::Cloud && config.tls.cert.is_some()
-}
-
-/// The added keys of `[session]`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AddedSession {
-    /// The most to which the Keep Alive of an open connection can be set. It cannot be if this is zero.
-    pub keep_alive_set_max: Text<Span>,
-    /// Whether a `?` in a filter begins an expression.
-    pub subscription_filters: bool,
-    /// What becomes of a filter for something that Verge does not have.
-    pub unsupported_filters: crate::subscribers::UnsupportedFilters,
-    /// Messages a second to a session; 0 is unlimited.
-    pub deliver_rate_max: u32,
-    /// The same for their bytes.
-    pub deliver_bytes_rate_max: u64,
-}
-
-impl Default for AddedSession {
-    fn default() -> Self {
-        Self {
-            keep_alive_set_max: Text(Span(Duration::ZERO)),
-            subscription_filters: false,
-            unsupported_filters: <_>::default(),
-            deliver_rate_max: 0,
-            deliver_bytes_rate_max: 0,
-        }
-    }
-}
-
-impl AddedSession {
-    /// `keep_alive_set_max`, unless MQTT cannot express it.
+impl Config {
+    /// Whether `admin.public_listen` has the certificate of `[tls]`.
     #[must_use]
-    pub fn keep_alive_set_secs_max(&self) -> Option<u16> {
-        let Text(Span(time)) = self.keep_alive_set_max;
-        u16::try_from(time.as_secs()).ok().filter(|_| time.subsec_nanos() == 0)
+    pub fn is_public_tls_of_listeners(&self) -> bool {
+        self.admin.access.public_tls && self.node.role != Role::Cloud && self.tls.cert.is_some()
     }
 
-    pub(crate) fn check(&self) -> Result<(), ConfigError> {
-        let Text(time) = self.keep_alive_set_max;
-        match self.keep_alive_set_secs_max() {
-            Some(_) => Ok(()),
-            None => {
-                wrong(format!("session.keep_alive_set_max = {time}: whole seconds, at most 65535s"))
-            }
+    /// Whether the node, when it stops, tells all clients so.
+    #[must_use]
+    pub fn redirects_all_at_shutdown(&self) -> bool {
+        match self.shutdown.redirect {
+            Redirect::Auto => self.shutdown.server_reference.is_some(),
+            Redirect::Steered => false,
+            Redirect::All => true,
         }
     }
-}
-
-/// The added keys of `[warnings]`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AddedWarnings {
-    /// The roles of clients that relay the signed messages of other stations.
-    pub gateway_roles: Vec<String>,
-}
-
-/// The added keys of `[shutdown]`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AddedShutdown {
-    /// Which clients are told that the node stops.
-    pub redirect: Redirect,
 }
 
 /// `shutdown.redirect`
@@ -236,15 +165,11 @@ pub enum Redirect {
 mod tests {
     use super::*;
     use crate::Loader;
-    use crate::configuration::Configuration;
 
-    fn load(settings: &[&str]) -> Result<Configuration, String> {
+    fn load(settings: &[&str]) -> Result<Config, String> {
         let mut loader = Loader::new();
         settings.iter().for_each(|it| loader.set(it).unwrap());
-        loader
-            .resolve(Role::Rsu)
-            .and_then(crate::internal::Configuration::with_added_checked)
-            .map_err(|error| error.to_string())
+        loader.resolve(Role::Rsu).and_then(Config::checked).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -265,14 +190,14 @@ mod tests {
     }
 
     #[test]
-    fn added_keys_of_a_list_are_loaded_explained_and_reloaded_with_their_entries() {
+    fn the_keys_of_a_list_are_loaded_explained_and_reloaded_with_their_entries() {
         let list =
             r#"listeners=["tcp://[::]:1", {url="tcp://[::]:2", name="cars", advertise="a:3"}]"#;
         let (wanted, mut running) = (load(&[list]).unwrap(), load(&[]).unwrap());
         assert!(wanted.explain().contains("advertise = \"a:3\""));
         assert_eq!(running.differences(&wanted), ["listeners"]);
         running.take_over(&wanted, "listeners");
-        let names = running.client_listeners().map(|(_, added)| added.name);
+        let names = running.listeners.into_iter().map(|listener| listener.name);
         assert_eq!(Vec::from_iter(names), [None, Some("cars".to_owned())]);
     }
 

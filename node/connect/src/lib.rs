@@ -18,7 +18,6 @@ use std::path::Path;
 
 /// A database server as the configuration names it.
 #[derive(Clone, Copy)]
-#[non_exhaustive]
 pub struct Server<'a> {
     /// Its URL, without a password.
     pub url: &'a str,
@@ -38,7 +37,6 @@ impl<'a> Server<'a> {
 
 /// Why a client cannot be set up. The message begins with the key.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum SetupError {
     /// The client library refuses the URL.
     #[error("url: {0}")]

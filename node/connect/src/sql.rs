@@ -2,7 +2,6 @@
 
 /// Why SQL cannot become a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum SqlError {
     /// A `${` has no `}`.
     #[error("a placeholder is not closed")]

@@ -10,7 +10,6 @@ const TRIMMED: [&str; 3] = ["ldap", "mysql", "redis"];
 
 /// Why a URL is refused. The message never repeats the URL, which may hold a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum UrlError {
     /// It is malformed, or has none of these schemes.
     #[error("expected {}://HOST…", .0.join(":// or "))]

@@ -64,7 +64,6 @@ pub struct Done {
 
 /// A disk for tests and the simulation.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct MemoryDisk {
     /// The originals.
     pub originals: BTreeMap<Digest, Vec<u8>>,

@@ -40,7 +40,6 @@ pub type Chunk = (Digest, u32);
 
 /// What an issuer signs about a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Manifest {
     /// Permissions refer to it.
     pub name: String,
@@ -60,7 +59,6 @@ pub struct Manifest {
 
 /// Why a description is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ManifestError {
     /// A hash.
     #[error("expected a SHA-256 in 64 hexadecimal digits")]

@@ -14,8 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use verge_model::internal::component;
-use verge_model::{Millis, NodeKey};
+use verge_model::{Millis, NodeKey, component};
 
 use self::fetch::Frame;
 use self::pass::Pass;
@@ -92,7 +91,6 @@ enum Waiter {
 
 /// What the driver does.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Output {
     /// Send a frame.
     Send(NodeKey, Vec<u8>),
@@ -104,7 +102,6 @@ pub enum Output {
 
 /// Counts since the start, and the cache's size.
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct Counts {
     /// Received from other nodes.
     pub fetched_bytes: u64,
@@ -120,7 +117,6 @@ pub struct Counts {
 
 /// A file at one node.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Status {
     /// Its hash.
     pub id: Digest,
@@ -301,7 +297,6 @@ impl Files {
     }
 
     /// Originals are held, since any cache may drop its copy. A file that does not fit is not waited for.
-    #[doc(hidden)]
     #[must_use]
     pub fn component_status(&self) -> component::Status {
         let is_fetching = |(file, status): (&File, Status)| {

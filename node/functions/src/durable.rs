@@ -12,7 +12,6 @@ const DESTINATION: (&str, &str) = ("state", "changes");
 
 /// What is to be written in the batch that has a call's outputs.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StateChanges {
     /// Keys after [`Self::prefix`], and their rows. `None` deletes one.
     pub rows: Vec<(Bytes, Option<Bytes>)>,

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use verge_mqtt_proto::TopicFilter;
 use verge_rules::action::check_name;
-use verge_rules::event::AnyEvent;
 use verge_rules::{Destination, Event};
 
 use crate::Result;
@@ -130,7 +129,7 @@ impl Function {
         spec.check_limits()?;
         let (mut filters, mut event_bits) = (Vec::new(), 0);
         for text in &spec.on {
-            match AnyEvent::matching(text).fold(0, |bits, event| bits | event.bit()) {
+            match Event::matching(text).fold(0, |bits, event| bits | event.bit()) {
                 0 if Event::is_topic(text) => return Err(format!("on: {text:?} names no event")),
                 0 => filters.push(filter("on", text)?),
                 bits => event_bits |= bits,

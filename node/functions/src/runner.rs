@@ -172,13 +172,11 @@ impl Runner {
     }
 
     /// The same for the message of an [author](verge_model::ClientKey::author).
-    #[doc(hidden)]
     pub fn call_for(&mut self, author: &str, call: Call, now: u64) -> Report {
         self.run(Sender::new(author), call, now)
     }
 
     /// The author whose message or event has led to the last call, if any has.
-    #[doc(hidden)]
     #[must_use]
     pub fn last_author(&self) -> Option<&str> {
         self.last_sender.author()

@@ -4,7 +4,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::LazyLock;
 
 use verge_model::Principal;
-use verge_model::internal::RULE_PRINCIPAL;
+use verge_model::principal::RULE_PRINCIPAL;
 
 /// Keyed, so that nobody can choose a name with the hash of another.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::Principal;
-use crate::internal::hash::fnv1a;
+use crate::hash::fnv1a;
 
 /// "The Client Identifier (ClientID) identifies the Client to the Server. Each Client connecting to
 /// the Server has a unique ClientID." [MQTT-3.1.3-2]

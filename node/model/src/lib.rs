@@ -7,15 +7,17 @@ pub mod claim;
 pub mod class;
 pub mod client;
 pub mod clock_skips;
+pub mod clock_steps;
+pub mod component;
 pub mod feature;
 pub mod geo;
+pub mod hash;
 pub mod hlc;
-#[doc(hidden)]
-pub mod internal;
 pub mod limits;
 pub mod message_id;
 pub mod mutation;
 pub mod node_id;
+pub mod personal;
 pub mod principal;
 pub mod quic;
 pub mod scope;
@@ -23,6 +25,7 @@ pub mod template;
 pub mod text;
 pub mod time;
 pub mod wire;
+pub mod writer;
 
 pub use claim::{Claim, Epoch};
 pub use class::Class;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::internal::hash::fnv1a;
+use crate::hash::fnv1a;
 use crate::limits::NODE_ID_BYTES_MAX;
 
 /// The name of a node: 1 to 63 characters of `A-Z a-z 0-9 . _ -`, beginning with a letter or digit.

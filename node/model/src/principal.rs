@@ -14,9 +14,11 @@ use std::sync::Arc;
 
 const SEPARATOR: char = '\u{1f}';
 
+/// The principal of messages that rules publish. No client can authenticate under it.
+pub const RULE_PRINCIPAL: &str = "\u{1}rule";
+
 /// The parts of a principal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Principal<'a> {
     /// `None` for an anonymous client.
     pub name: Option<&'a str>,
@@ -64,7 +66,6 @@ impl<'a> Principal<'a> {
     }
 
     /// The text of a terminal, which differs from that of any client of another protocol.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_terminal(
         name: &str,

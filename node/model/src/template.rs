@@ -3,7 +3,6 @@
 /// The error for a `${` without its `}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a placeholder is not closed")]
-#[non_exhaustive]
 pub struct Unclosed<'a> {
     /// The text after the last whole placeholder.
     pub rest: &'a str,

@@ -13,6 +13,15 @@ pub const TOKEN: &str = "verge-token";
 /// The User Property of a CONNACK that counts the messages which the session has lost since the last one.
 pub const DROPPED: &str = "verge-dropped";
 
+/// The listener through which a node's radios are its clients.
+pub const RADIO_LISTENER: &str = "radio";
+
+/// The user property of what a radio has received, with that radio's name.
+pub const RADIO_PROPERTY: &str = "verge-radio";
+
+/// The user property by which a radio's client, and no other, learns who has published a message.
+pub const PUBLISHER_PROPERTY: &str = "verge-publisher";
+
 /// How clients' bytes travel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scheme {

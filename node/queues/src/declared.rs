@@ -14,7 +14,6 @@ use crate::spec::{GROUP_PREFIX, Overflow, Spec, SpecError, check_name};
 
 /// A checked declaration.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Declared {
     /// Its name.
     pub name: Arc<str>,

@@ -41,7 +41,6 @@ pub struct Lease {
 
 /// A message for a worker.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Offer {
     /// The name of the queue.
     pub queue: std::sync::Arc<str>,

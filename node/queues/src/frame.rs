@@ -89,7 +89,6 @@ pub(crate) struct Item {
 
 /// How a lease ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Outcome {
     /// A worker has acknowledged the message.
     Done,
@@ -107,7 +106,6 @@ pub enum Outcome {
 
 /// Why an attempt failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Failure {
     /// The worker answered with an error.
     Refused,

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use verge_model::internal::component;
-use verge_model::{Class, Millis, NodeKey};
+use verge_model::{Class, Millis, NodeKey, component};
 use verge_storage::Family;
 use verge_storage::record::MessageRecord;
 
@@ -188,14 +187,12 @@ impl Queues {
     }
 
     /// Tells a regional node its leaves, and the regional nodes of other regions.
-    #[doc(hidden)]
     pub fn set_leaves(&mut self, leaves: BTreeSet<NodeKey>, mut far: BTreeSet<NodeKey>) {
         far.retain(|it| self.peers.contains(it));
         (self.behind.leaves, self.behind.far) = (leaves, far);
     }
 
     /// The queue whose messages a frame asks for, and whether it is a pull or only tells of workers.
-    #[doc(hidden)]
     #[must_use]
     pub fn wanted_by(&self, frame: &[u8]) -> Option<(Arc<Declared>, bool)> {
         let (name, frame): (&str, Frame) = postcard::from_bytes(frame).ok()?;
@@ -311,7 +308,6 @@ impl Queues {
     }
 
     /// Each message and dead letter is held by one node.
-    #[doc(hidden)]
     #[must_use]
     pub fn component_status(&self) -> component::Status {
         let backlogs = || self.queues.values().map(|queue| &queue.backlog);

@@ -29,7 +29,6 @@ pub trait StoredTimes {
 
 /// What the driver does, in order.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Output {
     /// Send a frame.
     Send(NodeKey, Vec<u8>),
@@ -43,7 +42,6 @@ pub enum Output {
 
 /// How a message enters or leaves a backlog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Entry {
     /// It was published or replayed.
     Accepted,

@@ -9,10 +9,9 @@
 
 use serde::{Deserialize, Serialize};
 use verge_model::{Class, Now, UnixMillis};
-use verge_storage::internal::meta;
 use verge_storage::key::{KeyBuf, KeyRange};
 use verge_storage::record::{MessageRecord, Record as _};
-use verge_storage::{Batch, Family, Op, Store, StoreError};
+use verge_storage::{Batch, Family, Op, Store, StoreError, meta};
 
 use crate::frame::Failure;
 

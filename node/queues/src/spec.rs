@@ -24,7 +24,6 @@ pub const RETENTION_MS_MAX: u64 = 3_650 * DAY_MS;
 /// What an operator declares. The bounds hold at each node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Spec {
     /// The topics that it collects.
     pub topic_filter: String,
@@ -54,7 +53,6 @@ pub struct Spec {
 /// What a full queue does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Overflow {
     /// It refuses a publisher that can be told, and keeps the acknowledged messages of others.
     Reject,
@@ -66,7 +64,6 @@ pub enum Overflow {
 
 /// Why a declaration is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum SpecError {
     /// The name.
     #[error(

@@ -12,7 +12,6 @@ use crate::row::Rows;
 
 /// A queue at one node.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Status {
     /// Its declaration.
     pub queue: Arc<Declared>,
@@ -36,7 +35,6 @@ pub struct Status {
 
 /// What has become of a backlog's messages.
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct Counts {
     /// Published or replayed here.
     pub accepted: u64,
@@ -56,7 +54,6 @@ pub struct Counts {
 
 /// A message that is no longer tried.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct DeadLetter {
     /// Unique at its node.
     pub id: u64,

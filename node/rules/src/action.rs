@@ -126,7 +126,6 @@ pub enum Effect {
 }
 
 /// An effect, and the fields of its row that are undefined.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Planned {
     pub effect: Effect,

@@ -17,7 +17,6 @@ pub use self::sieve::{Faults, Sieve};
 
 /// How one attempt ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Outcome {
     /// The destination has the rows.
     Delivered,

@@ -31,13 +31,11 @@ pub trait Input {
     fn all(&self) -> Map;
 
     /// A field, if the input holds it and need not compute it.
-    #[doc(hidden)]
     fn held(&self, _name: &[u8]) -> Option<&Value> {
         None
     }
 
     /// The input whose fields some of these hide.
-    #[doc(hidden)]
     fn beneath(&self) -> Option<&dyn Input> {
         None
     }

@@ -67,6 +67,8 @@ events! {
     AlarmActivated = "alarm.activated", ["sys/alarm_activated", "sys/alarm_activated"];
     /// An alarm ended.
     AlarmDeactivated = "alarm.deactivated", ["sys/alarm_deactivated", "sys/alarm_deactivated"];
+    /// What a realm has used in an interval.
+    Usage = "realm.usage", ["usage", "usage"];
 }
 
 impl Event {
@@ -85,55 +87,16 @@ impl Event {
         filter.starts_with(PREFIX)
     }
 
-    /// The events that a filter selects.
+    /// The events that a filter selects. No wildcard selects usage, because that starts the counting.
     pub fn matching(filter: &str) -> impl Iterator<Item = Self> {
         let is_selected = |event: &Self| {
             let rest = filter.strip_prefix(PREFIX);
-            rest.is_some_and(|rest| event.topics().iter().any(|topic| matches(rest, topic)))
+            rest.is_some_and(|rest| {
+                (*event != Self::Usage || rest == "usage")
+                    && event.topics().iter().any(|topic| matches(rest, topic))
+            })
         };
         Self::ALL.iter().copied().filter(is_selected)
-    }
-}
-
-/// An [`Event`], or one of those that are newer than that released type.
-#[doc(hidden)]
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum AnyEvent {
-    Released(Event),
-    /// What a realm has used in an interval.
-    Usage,
-}
-
-impl AnyEvent {
-    /// The value of the field `event`.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Released(event) => event.name(),
-            Self::Usage => "realm.usage",
-        }
-    }
-
-    /// The event's bit in a set of events.
-    #[must_use]
-    pub const fn bit(self) -> u32 {
-        match self {
-            Self::Released(event) => event.bit(),
-            Self::Usage => 1 << Event::ALL.len(),
-        }
-    }
-
-    /// The events that a filter selects. No wildcard selects usage, because that starts the counting.
-    pub fn matching(filter: &str) -> impl Iterator<Item = Self> {
-        let usage = (filter.strip_prefix(PREFIX) == Some("usage")).then_some(Self::Usage);
-        Event::matching(filter).map(Self::Released).chain(usage)
-    }
-}
-
-impl From<Event> for AnyEvent {
-    fn from(event: Event) -> Self {
-        Self::Released(event)
     }
 }
 
@@ -143,8 +106,7 @@ mod tests {
 
     #[test]
     fn only_its_own_topic_selects_usage() {
-        assert_eq!(Vec::from_iter(AnyEvent::matching("$events/usage")), [AnyEvent::Usage]);
-        assert!(AnyEvent::matching("$events/#").all(|event| event != AnyEvent::Usage));
-        assert!(Event::ALL.iter().all(|event| event.bit() != AnyEvent::Usage.bit()));
+        assert_eq!(Vec::from_iter(Event::matching("$events/usage")), [Event::Usage]);
+        assert!(Event::matching("$events/#").all(|event| event != Event::Usage));
     }
 }

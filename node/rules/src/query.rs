@@ -5,13 +5,11 @@ use verge_mqtt_proto::topic::matching::matches;
 
 use crate::ast::{Each, Expr, Field, Statement};
 use crate::eval::{Evaluation, Input, Over};
-use crate::event::AnyEvent;
-use crate::event::Event;
 use crate::schema::Schemas;
 use crate::value::{Map, Value};
 use crate::window::journal::{self, Entry, Windows};
 use crate::window::{Closing, FailedWindow};
-use crate::{Result, parse};
+use crate::{Event, Result, parse};
 
 /// What begins the name of a bridge in FROM.
 pub(crate) const BRIDGES: &str = "$bridges/mqtt:";
@@ -78,11 +76,6 @@ impl Query {
     /// The events that FROM selects.
     pub fn events(&self) -> impl Iterator<Item = Event> {
         self.statement.filters.iter().flat_map(|filter| Event::matching(filter))
-    }
-
-    /// The same, with those that [`Event`] lacks.
-    pub(crate) fn all_events(&self) -> impl Iterator<Item = AnyEvent> {
-        self.statement.filters.iter().flat_map(|filter| AnyEvent::matching(filter))
     }
 
     /// Evaluates the statement at the time `now`, in milliseconds since 1970. Returns its rows, or
@@ -267,7 +260,7 @@ pub fn try_out(sql: &str, context: &Value, schemas: &Schemas, now: u64) -> Resul
     let is_selected = if event == Event::PUBLISH {
         Input::get(&input, b"topic").str().is_ok_and(|topic| query.takes_topic(topic))
     } else {
-        query.all_events().any(|it| it.name() == event)
+        query.events().any(|it| it.name() == event)
     };
     let mut rows =
         if is_selected { query.run(&input, now)?.unwrap_or_default() } else { Vec::new() };

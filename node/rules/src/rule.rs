@@ -357,7 +357,7 @@ impl RuleSet {
             return Err(format!("more than {RULES_MAX} rules"));
         }
         self.reserve(rule.destinations())?;
-        self.events.push(rule.query.all_events().fold(0, |bits, event| bits | event.bit()));
+        self.events.push(rule.query.events().fold(0, |bits, event| bits | event.bit()));
         self.rules.push(rule);
         Ok(())
     }
@@ -414,14 +414,12 @@ impl RuleSet {
     }
 
     /// The destination that has reserved a stream.
-    #[doc(hidden)]
     #[must_use]
     pub fn destination(&self, stream: u16) -> Option<&Destination> {
         self.streams.get(&stream)
     }
 
     /// The reserved streams.
-    #[doc(hidden)]
     pub fn streams(&self) -> impl Iterator<Item = u16> {
         self.streams.keys().copied()
     }
@@ -439,12 +437,6 @@ impl RuleSet {
 
     /// The rules that select an event.
     pub fn for_event(&self, event: crate::Event) -> impl Iterator<Item = &Arc<Rule>> {
-        self.for_any_event(event.into())
-    }
-
-    /// The same for any event.
-    #[doc(hidden)]
-    pub fn for_any_event(&self, event: crate::event::AnyEvent) -> impl Iterator<Item = &Arc<Rule>> {
         let all = self.rules.iter().zip(&self.events);
         all.filter(move |(_, bits)| *bits & event.bit() != 0).map(|(rule, _)| rule)
     }

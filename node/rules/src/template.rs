@@ -92,7 +92,6 @@ impl Template {
     }
 
     /// The name of the field, if it is nothing but the placeholder of one.
-    #[doc(hidden)]
     #[must_use]
     pub fn only_field(&self) -> Option<&str> {
         let [Part::Field(path)] = &self.parts[..] else { return None };

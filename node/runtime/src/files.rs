@@ -1,6 +1,5 @@
 //! Reads security files and secrets, and notices when a file changes.
 
-#[doc(hidden)]
 pub mod events;
 
 use std::fs::{self, File};
@@ -59,7 +58,6 @@ impl FileWatch {
 }
 
 /// Times the looks at watched files.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Looks(Pace);
 

@@ -4,7 +4,6 @@ pub mod clock;
 pub mod command;
 pub mod descriptors;
 pub mod files;
-#[doc(hidden)]
 pub mod idle;
 pub mod memory;
 pub mod private;

@@ -12,7 +12,6 @@ pub const STUCK_AFTER: Duration = Duration::from_secs(15);
 
 /// The position of a task in its work, and since when it is there. Clones share it.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Stall(Arc<Mutex<Option<(u64, Instant)>>>);
 
 impl Stall {

@@ -12,7 +12,6 @@ pub fn on_this_thread(future: impl Future<Output = ()>) {
 }
 
 /// The same for a future that waits for no socket, and so needs no file descriptors.
-#[doc(hidden)]
 pub fn with_timers(future: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("timers need nothing of the system").block_on(future);

@@ -27,7 +27,7 @@ use verge_client::net::{ConnectOptions, Connection, NetError, Transport, open};
 use verge_client::tls::TlsOptions;
 use verge_client::{Address, ClientSession, Publication, Scheme, SessionOptions};
 use verge_config::dataflow::BridgeSection;
-use verge_model::internal::hash::fnv1a;
+use verge_model::hash::fnv1a;
 use verge_mqtt_proto::{ProtocolVersion, ReasonCode, TopicName};
 use verge_rules::{Destination, Value};
 use verge_runtime::files::Secret;
@@ -60,9 +60,7 @@ const REJECTIONS: [ReasonCode; 4] = [
 ];
 
 /// The address of a bridge that cannot be used.
-#[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum CheckError {
     #[error("{0}")]
     Url(NetError),
@@ -105,7 +103,7 @@ impl Bridge {
         Ok(Self {
             destination: Destination::new(Destination::BRIDGE, &section.name)?,
             address,
-            fallbacks: Vec::new(),
+            fallbacks: section.fallback_urls.iter().filter_map(|url| url.parse().ok()).collect(),
             connect: ConnectOptions {
                 timeout: TIMEOUT,
                 tls: tls.map_err(|it| format!("{key}: {it}"))?,
@@ -119,14 +117,6 @@ impl Bridge {
             shared_id: None,
             mapping: Mapping::new(section)?,
         })
-    }
-
-    /// The same, with the addresses that an [`Exchange`] tries in turn when a connection fails.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_fallbacks(self, added: &verge_config::internal::AddedBridge) -> Self {
-        let fallbacks = added.fallback_urls.iter().filter_map(|it| it.parse().ok()).collect();
-        Self { fallbacks, ..self }
     }
 
     /// The same, at a node of the mesh with this fingerprint. Nodes share a session if they have the
@@ -195,7 +185,6 @@ impl Bridge {
     }
 
     /// Connects to each address.
-    #[doc(hidden)]
     pub async fn check(&self, role: &str) -> Result<(), CheckError> {
         let reach = async |address| {
             Connection::connect(address, &self.connect, &mut self.session(role)).await.map(drop)

@@ -1,6 +1,5 @@
 //! Logging to standard error, formatted for people or for log collectors.
 
-mod aliases;
 pub mod otlp;
 pub mod recent;
 mod repeats;
@@ -84,7 +83,7 @@ fn filter(level: &str) -> Result<Targets, String> {
     }
     let targets: Targets = level.parse().map_err(|error| format!("{error}"))?;
     let rest = targets.default_level().unwrap_or(LevelFilter::INFO);
-    let targets = aliases::with_aliases(&targets).with_default(rest);
+    let targets = targets.with_default(rest);
     let is_wanted = targets.would_enable(TOKEN_LOG, &tracing::Level::DEBUG);
     Ok(if is_wanted { targets } else { targets.with_target(TOKEN_LOG, LevelFilter::OFF) })
 }

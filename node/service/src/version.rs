@@ -2,8 +2,6 @@
 
 use std::sync::OnceLock;
 
-use clap::Parser;
-
 /// What the program's `main` has said of its build.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Build {
@@ -13,43 +11,24 @@ pub(crate) struct Build {
 
 static BUILD: OnceLock<Build> = OnceLock::new();
 
-/// `None` in a program that embeds a node.
+/// `None` in tests.
 pub(crate) fn build() -> Option<&'static Build> {
     BUILD.get()
 }
 
-/// Parses the command line of a program whose `--version` names its commit and its features.
+/// Parses the command line of a program whose `--version` names its commit and its features, or exits.
 ///
 /// Only `main` should know the commit, so that a new one compiles no library again.
 #[must_use]
-pub fn parse_args<C: Parser>(commit: &str, features: &[(&str, bool)]) -> C {
-    parsed(&matches(C::command(), commit, features))
-}
-
-/// Parses the process's arguments for a command, or exits.
-#[must_use]
-pub fn matches(
+pub fn parse_args<A: clap::FromArgMatches>(
     command: clap::Command,
     commit: &str,
     features: &[(&str, bool)],
-) -> clap::ArgMatches {
+) -> A {
     let enabled = features.iter().filter(|(_, is_on)| *is_on).map(|(name, _)| (*name).to_owned());
     BUILD.get_or_init(|| Build { commit: commit.to_owned(), features: enabled.collect() });
     let text: &str = describe(commit, option_env!("VERGE_BUILD"), features).leak();
-    command.version(text).get_matches()
-}
-
-/// Adds options to a command whose type is released, and so cannot gain fields.
-#[must_use]
-pub fn with_args<A: clap::Args>(command: clap::Command) -> clap::Command {
-    let about = command.get_about().cloned().unwrap_or_default();
-    A::augment_args(command).about(about)
-}
-
-/// Some of those arguments.
-#[must_use]
-pub fn parsed<A: clap::FromArgMatches>(matches: &clap::ArgMatches) -> A {
-    A::from_arg_matches(matches).unwrap_or_else(|error| error.exit())
+    A::from_arg_matches(&command.version(text).get_matches()).unwrap_or_else(|error| error.exit())
 }
 
 /// One line whose first word is the version, for scripts.

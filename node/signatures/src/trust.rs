@@ -11,7 +11,6 @@ use crate::oer::Reader;
 
 /// Why a file is not used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum TrustError {
     /// It holds something else.
     #[error(

@@ -7,9 +7,9 @@ use tokio::sync::{Semaphore, watch};
 use verge_access::Client;
 use verge_access::directory::copies::{Leases, Need};
 use verge_access::policy::Answer;
-use verge_broker_core::internal::ToHub;
+use verge_broker_core::mail::HubMail;
 use verge_broker_core::shard::api::Admission;
-use verge_model::internal::personal::CopyEvent;
+use verge_model::personal::CopyEvent;
 use verge_mqtt_proto::ReasonCode;
 
 use super::Access;
@@ -88,7 +88,7 @@ impl Access {
                 };
                 if place.is_none() {
                     place = Some(waiters.try_acquire().map_err(|_| FetchError::Busy)?);
-                    hub.get().inspect(|hub| hub.send(ToHub::WantSettings(missing)));
+                    hub.get().inspect(|hub| hub.send(HubMail::WantSettings(missing)));
                 }
                 news.changed().await.map_err(|_| FetchError::CutOff)?;
             }
@@ -119,7 +119,7 @@ impl Access {
             }
             Err(_) if policy.is_open() => {}
             Err(cause) => {
-                tracing::info!(client_id = verge_broker_core::shard::api::logged(client_id), %cause, "authentication failed");
+                tracing::info!(client_id = verge_broker_types::report::logged(client_id), %cause, "authentication failed");
                 admission.principal = Some(Err(ReasonCode::ServerUnavailable));
             }
         }

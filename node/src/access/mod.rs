@@ -50,13 +50,12 @@ use verge_access::directory::{Directory, copies};
 use verge_access::password::Authn;
 use verge_access::policy::{Answer, Denials, Question};
 use verge_access::{Client, Decision, Policy, Request};
-use verge_broker_core::shard::api::{Inquiry, Mail};
+use verge_broker_core::mail::Mail;
+use verge_broker_core::shard::api::Inquiry;
 use verge_config::Config;
-pub use verge_connect::web;
 use verge_runtime::clock::Clock;
-pub use verge_runtime::files;
+use verge_runtime::files;
 use verge_service::access::ocsp::Ocsp;
-pub use verge_service::access::{crl, ocsp, settings};
 
 pub use self::certificate::PeerCertificate;
 pub(crate) use self::chain::unchecked;
@@ -66,7 +65,7 @@ pub(crate) use self::realms::Realms;
 pub(crate) use self::sources::slips;
 pub use self::state::State;
 use self::witness::NodeWitness;
-use crate::mailbox::shard::{ShardMail, ShardMailbox};
+use crate::mailbox::shard::ShardMailbox;
 
 /// Most threads that wait for HTTP responses and files, or hash passwords.
 const BLOCKING_THREADS_MAX: usize = 300;
@@ -179,7 +178,7 @@ impl Access {
         self.directory.set_login_rights(self.state.load().has_login_rights());
         let policy = Arc::new(self.policy());
         for shard in self.shards.get().into_iter().flat_map(|shards| shards.iter()) {
-            shard.put(ShardMail(Mail::Policy(Arc::clone(&policy))));
+            shard.put(Mail::Policy(Arc::clone(&policy)));
         }
         self.published.send_replace(());
     }
@@ -232,7 +231,7 @@ impl Access {
             let (client, mountpoint) = (inquiry.client(), inquiry.mountpoint.as_deref());
             let (answer, ttl) = this.ask(&state, &inquiry.question, &client, mountpoint).await;
             let Inquiry { conn, question, .. } = inquiry;
-            shard.put(ShardMail(Mail::Authorized { conn, question, answer, ttl }));
+            shard.put(Mail::Authorized { conn, question, answer, ttl });
         });
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use verge_access::template::Part;
 use verge_access::{Client, Login, Template};
 use verge_config::Config;
-use verge_config::internal::ListenerProtocol::{Gbt32960, Jt808, Teltonika};
+use verge_config::terminals::ListenerProtocol::{Gbt32960, Jt808, Teltonika};
 use verge_model::{ClientKey, Principal};
 
 /// The mountpoints of the listeners, and the realms that links name.

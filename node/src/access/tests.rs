@@ -50,7 +50,7 @@ fn outcomes<const N: usize>(attempts: [Attempt; N]) -> [Result<String, ReasonCod
     loader.set(&format!("auth.chain=[{}]", LINKS.map(link).join(","))).unwrap();
     let runtime = AccessRuntime::start().unwrap();
     let access =
-        Access::new(&loader.finish(Role::Rsu).unwrap().config, &runtime, Clock::start()).unwrap();
+        Access::new(&loader.resolve(Role::Rsu).unwrap(), &runtime, Clock::start()).unwrap();
     attempts.map(|attempt| {
         let verdict = runtime.handle().block_on(access.authenticate(&attempt));
         let realm = verdict.login.named_realm().unwrap_or_default();

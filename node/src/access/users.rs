@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use verge_access::password::{Authn, PasswordCheck, PasswordVerdict};
 use verge_runtime::clock::Clock;
 use verge_service::access::users_file;
-pub use verge_service::access::users_file::{UsersFileError, read_users};
 
 pub use self::salt_secret::load_salt_secret;
 

@@ -4,7 +4,7 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use verge_broker_core::internal::{CatchUp, Freshness};
+use verge_broker_core::catch_up::{CatchUp, Freshness};
 use verge_service::admin::page::ApiError;
 
 use super::Shared;

@@ -9,8 +9,10 @@ use axum::http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use utoipa::ToSchema;
-use verge_broker_core::internal::{Holdings, Loss, Part};
-use verge_broker_core::shard::api::{Answer, DrainView, Mail, Query};
+use verge_broker_core::custody::{Holdings, Part};
+use verge_broker_core::hub::reports::Loss;
+use verge_broker_core::mail::Mail;
+use verge_broker_core::shard::api::{Answer, DrainView, Query};
 use verge_model::{NodeId, NodeKey};
 use verge_runtime::clock;
 use verge_service::admin::metrics::Families;
@@ -20,7 +22,7 @@ use verge_storage::StoreError;
 
 use super::mesh_wide::GATHER_TIMEOUT;
 use super::{Admin, Shared, answer_of, busy};
-use crate::mailbox::shard::{Mailboxes, ShardMail};
+use crate::mailbox::shard::Mailboxes;
 
 /// A drain has failed when nothing has left the node for so long.
 const STALLED_AFTER: Duration = Duration::from_secs(15);
@@ -55,10 +57,7 @@ impl Remainder {
         let mut views = Vec::new();
         for mailbox in mailboxes.shards.iter() {
             let (answer, answered) = oneshot::channel();
-            mailbox.put(ShardMail(Mail::Query(
-                Query::Drain,
-                Box::new(move |it| drop(answer.send(it))),
-            )));
+            mailbox.put(Mail::Query(Query::Drain, Box::new(move |it| drop(answer.send(it)))));
             let Answer::Drain(view) = answer_of(answered).await? else { return Err(busy()) };
             views.push(view);
         }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
-use verge_broker_core::rules::RowSource;
+use verge_broker_types::rules::RowSource;
 use verge_rules::{Destination, codec};
 use verge_runtime::clock::rfc3339;
 use verge_service::admin::page::{ApiError, Page, PageQuery};

@@ -19,7 +19,6 @@ use verge_storage::{LogKey, Store};
 
 use super::mesh_wide::NodeQuery;
 // The macro that describes a route has made this public in a release.
-#[doc(hidden)]
 pub use super::nearest::__path_nearest;
 use super::{Admin, Shared};
 use crate::mesh::view::MemberView;

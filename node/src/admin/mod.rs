@@ -59,29 +59,26 @@ use axum::{Json, Router};
 use tokio::sync::{oneshot, watch};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use verge_broker_core::internal::ToShard;
-use verge_broker_core::shard::api::{Answer, Command, Mail, Query, ShardCounts, ShardIndex};
+use verge_broker_core::mail::Mail;
+use verge_broker_core::shard::api::{Answer, Command, Query, ShardCounts};
 use verge_broker_core::shared::NodeShared;
+use verge_broker_types::ids::ShardIndex;
 use verge_service::access::settings::Settings;
 use verge_service::admin::guard::Guard;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 use verge_service::admin::remote::Remote;
-pub use verge_service::admin::server::{AdminError, AdminServer};
-pub use verge_service::admin::{guard, metrics, page, remote, server};
 use verge_storage::Store;
 use verge_storage_rocksdb::{RocksStore, WriterHandle};
 
 use self::dashboard::Dashboard;
 use self::drain::Wanted;
 pub use self::health::health_routes;
-pub use self::ledger::mesh as ledger_mesh;
-pub use self::scrape::{disk, mesh as of_mesh};
 use self::sessions::clients;
 pub use self::sessions::{find, handovers};
 use self::views::NodeAnswer;
 use crate::access::Access;
 use crate::listener::inner::InnerListener;
-use crate::mailbox::shard::{Mailboxes, ShardMail};
+use crate::mailbox::shard::Mailboxes;
 use crate::mesh::view::MeshView;
 use crate::packet_trace::PacketTraces;
 use crate::reload::Listeners;
@@ -217,7 +214,7 @@ impl Admin {
                 let (answer, waiting) = oneshot::channel();
                 // Who asked may have gone; then nobody wants the answer.
                 let reply = Box::new(move |given| drop(answer.send(given)));
-                mailbox.put(ShardMail(Mail::Query(query.clone(), reply)));
+                mailbox.put(Mail::Query(query.clone(), reply));
                 waiting
             })
             .collect();
@@ -243,8 +240,8 @@ impl Admin {
     /// Runs a command at a shard. False if there was nothing to change.
     async fn command(&self, shard: ShardIndex, command: Command) -> Result<bool, ApiError> {
         let (answer, is_found) = oneshot::channel();
-        let mail = ToShard::Command(command.into(), Box::new(|is_found| _ = answer.send(is_found)));
-        self.mailboxes.shards[usize::from(shard.0)].send(mail);
+        let mail = Mail::Command(command.into(), Box::new(|is_found| _ = answer.send(is_found)));
+        self.mailboxes.shards[usize::from(shard.0)].put(mail);
         answer_of(is_found).await
     }
 
@@ -275,7 +272,7 @@ impl Admin {
         let mut moved = 0;
         for shard in self.mailboxes.shards.iter() {
             let (reply, count) = oneshot::channel();
-            shard.send(ToShard::CountMovedSubscriptions(Box::new(move |it| _ = reply.send(it))));
+            shard.put(Mail::CountMovedSubscriptions(Box::new(move |it| _ = reply.send(it))));
             moved += answer_of(count).await?;
         }
         Ok(self.shared.router.subscription_count().saturating_sub(moved))

@@ -8,7 +8,10 @@ use axum::extract::{Query as UrlQuery, State};
 use axum::{Extension, Json};
 use serde::Deserialize;
 use utoipa::IntoParams;
-use verge_broker_core::internal::{Advertised, Destination, ListenerKind, Lookout, Purpose, ToHub};
+use verge_broker_core::mail::HubMail;
+use verge_broker_core::places::advertised::{Advertised, ListenerKind};
+use verge_broker_core::places::destinations::Destination;
+use verge_broker_core::places::surroundings::{Lookout, Purpose};
 use verge_model::{LatLon, Point};
 use verge_service::admin::page::ApiError;
 
@@ -93,7 +96,7 @@ async fn told_by_server(admin: &Admin, at: Point) -> Vec<Destination> {
     for _ in (0..ANSWER_POLLS_MAX).filter(|_| admin.shared.is_leaf()) {
         match admin.shared.places.look_around(at, Purpose::List, admin.inner.now().mono) {
             Lookout::Known(answer) => return answer.nodes.clone(),
-            Lookout::Ask => admin.mailboxes.hub.send(ToHub::Locate(at)),
+            Lookout::Ask => admin.mailboxes.hub.send(HubMail::Locate(at)),
             Lookout::Awaited => {}
             Lookout::Unknown => break,
         }

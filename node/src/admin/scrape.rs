@@ -1,7 +1,7 @@
 //! `GET /metrics`: collects the metrics of all parts of a node.
 
-pub mod disk;
-pub mod mesh;
+pub(super) mod disk;
+pub(super) mod mesh;
 
 use std::sync::atomic::Ordering;
 
@@ -10,9 +10,9 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use utoipa::IntoParams;
-use verge_broker_core::counters::Metric;
-use verge_broker_core::internal::{Subscribers, Withheld};
 use verge_broker_core::shard::api::ShardCounts;
+use verge_broker_core::subscribers::{Subscribers, Withheld};
+use verge_broker_types::report::Metric;
 use verge_service::admin::metrics::{self, Gauge};
 use verge_service::admin::page::ApiError;
 

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use verge_broker_core::internal::{Cut, ToHub};
+use verge_broker_core::loss_notices::Cut;
+use verge_broker_core::mail::HubMail;
 use verge_broker_core::rules::full::Full;
-use verge_broker_core::shard::api::{Answer, BacklogView, Command, Query, ShardIndex};
+use verge_broker_core::shard::api::{Answer, BacklogView, Command, Query};
+use verge_broker_types::ids::ShardIndex;
 use verge_mesh_proto::CustodySnapshot;
 use verge_model::NodeKey;
 use verge_runtime::idle::Pace;
@@ -144,7 +146,7 @@ async fn give_way(admin: &Arc<Admin>) -> Result<bool, ApiError> {
     for log in nodes.iter().flat_map(|logs| excess(logs, level)) {
         let shared = Arc::clone(&admin.shared);
         let cut = blocking(move || Box::new(Cut::of(log, &shared))).await?;
-        admin.mailboxes.hub.send(ToHub::DropOldest(cut));
+        admin.mailboxes.hub.send(HubMail::DropOldest(cut));
     }
     set_level(admin, Some(usize::try_from(level).unwrap_or(usize::MAX))).await?;
     loop {

@@ -5,12 +5,12 @@ use axum::extract::{Query, State};
 use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
-use verge_broker_core::shard::api::logged;
-use verge_broker_core::warnings::SiteView;
+use verge_broker_types::report::logged;
 use verge_model::Principal;
 use verge_model::principal::is_valid_part;
 use verge_runtime::clock::{rfc3339, wall};
 use verge_service::admin::page::{Page, PageQuery};
+use verge_warnings::SiteView;
 
 use super::mesh_wide::NodeQuery;
 use super::{Admin, Api, Shared};

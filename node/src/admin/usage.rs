@@ -8,8 +8,9 @@ use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use utoipa::{IntoParams, ToSchema};
-use verge_broker_core::internal::{Amount, Amounts, ToShard};
+use verge_broker_core::mail::Mail;
 use verge_broker_core::realms::Realms;
+use verge_broker_core::usage::{Amount, Amounts};
 use verge_model::Millis;
 use verge_service::admin::guard::Caller;
 use verge_service::admin::metrics::family;
@@ -167,7 +168,7 @@ async fn totals(admin: &Admin) -> Result<Vec<(Box<str>, Amounts)>, ApiError> {
     let mut now = Millis(0);
     for shard in admin.mailboxes.shards.iter() {
         let (reply, added) = oneshot::channel();
-        shard.send(ToShard::AddUsage(Box::new(move |at| _ = reply.send(at))));
+        shard.put(Mail::AddUsage(Box::new(move |at| _ = reply.send(at))));
         now = answer_of(added).await?;
     }
     Ok(admin.shared.realms.totals(now))

@@ -5,11 +5,11 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use verge_broker_core::extension::v2x::Counted;
 use verge_client::Address;
 use verge_model::LatLon;
 use verge_service::admin::metrics::family;
 use verge_service::admin::page::ApiError;
+use verge_warnings::v2x::Counted;
 
 use super::{Admin, Body, Shared, nearest};
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use verge_broker_core::shard::api::{ClientView, SessionView, SubscriptionView};
 use verge_model::LatLon;
-pub use verge_runtime::clock::rfc3339;
+use verge_runtime::clock::rfc3339;
 
 use crate::mesh::view::{MemberView, MeshView, Position};
 

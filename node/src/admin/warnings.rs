@@ -8,13 +8,13 @@ use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
-use verge_broker_core::warnings::WarningView;
 use verge_model::principal::is_valid_part;
 use verge_model::{LatLon, Principal};
 use verge_runtime::clock::{rfc3339, wall};
 use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{ApiError, PAGE_ENTRIES_MAX, Page, PageQuery};
 use verge_service::admin::remote::Call;
+use verge_warnings::WarningView;
 
 use super::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
 use super::messages::Sender;
@@ -245,7 +245,7 @@ impl Warning {
             reference_time: rfc3339(view.time),
             valid_until: rfc3339(view.valid_until),
             node: admin.mesh.load().name_of(view.node),
-            client_id: verge_broker_core::shard::api::logged(client_id).to_owned(),
+            client_id: verge_broker_types::report::logged(client_id).to_owned(),
             username: principal.name.filter(|it| is_valid_part(it)).map(str::to_owned),
             signer: view.signer.map(hex::encode),
             protected: view.is_protected,

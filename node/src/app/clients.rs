@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use verge_broker_core::shard::Shard;
-use verge_broker_core::shard::api::ShardIndex;
 use verge_broker_core::shared::NodeShared;
+use verge_broker_types::ids::ShardIndex;
 use verge_config::Config;
 use verge_runtime::clock::Clock;
 use verge_storage_rocksdb::WriterHandle;

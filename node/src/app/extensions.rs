@@ -1,17 +1,19 @@
 //! Converts the configuration to the cores' extension settings.
 
-use verge_broker_core::extension::{
-    DelayedBounds, EventSettings, Extensions, QueueSettings, TopicMetrics,
-};
-use verge_broker_core::internal::{Radio, SubscriberSettings};
-use verge_broker_core::router::{GroupStrategy, SharedSettings};
+use verge_broker_core::extension::{DelayedBounds, Extensions};
+use verge_broker_core::subscribers::SubscriberSettings;
+use verge_broker_types::events::EventSettings;
+use verge_broker_types::queue::QueueSettings;
+use verge_broker_types::strategy::{GroupStrategy, SharedSettings};
+use verge_broker_types::topic_metrics::TopicMetrics;
 use verge_config::extensions::{
     EventScope, auto_subscriptions, counted_topics, events, rewrites, session_rules,
 };
-use verge_config::internal::{Configuration, UnsupportedFilters};
+use verge_config::subscribers::UnsupportedFilters;
 use verge_config::{Config, ConfigError};
 use verge_model::feature::MissingFeature;
 use verge_runtime::clock;
+use verge_warnings::v2x::Radio;
 
 pub(super) fn queues(config: &Config) -> QueueSettings {
     QueueSettings { policy: config.queue.policy.0, age_max: config.queue.age_max.0.0 }
@@ -35,7 +37,7 @@ pub(super) fn shared(config: &Config, seed: u64) -> SharedSettings {
 
 /// What goes beyond the standard, on a node with so many shards.
 pub(super) fn extensions(
-    config: &verge_config::internal::Configuration,
+    config: &verge_config::Config,
     shards: u16,
 ) -> Result<Extensions, ConfigError> {
     let topic_metrics = TopicMetrics::default();
@@ -53,7 +55,7 @@ pub(super) fn extensions(
         )));
     }
     crate::listener::terminal::check_feature(config)?;
-    let radios = config.added.radios.iter();
+    let radios = config.radios.iter();
     let radios = radios.map(|it| Radio::new(it.client_id().into(), it.trust_warnings));
     Ok(Extensions {
         rewrites: rewrites(config)?,
@@ -69,17 +71,17 @@ pub(super) fn extensions(
         },
         topic_metrics,
         v2x: verge_config::v2x::compile(config)?
-            .with_gateway_roles(config.added.warnings.gateway_roles.clone())
+            .with_gateway_roles(config.warnings.gateway_roles.clone())
             .with_tiles(config.tiles())
             .with_radios(radios.collect()),
         ..Extensions::default()
     })
 }
 
-pub(super) fn subscribers(config: &Configuration) -> SubscriberSettings {
+pub(super) fn subscribers(config: &Config) -> SubscriberSettings {
     SubscriberSettings {
-        has_expressions: config.added.session.subscription_filters,
-        refuses_unsupported: config.added.session.unsupported_filters == UnsupportedFilters::Refuse,
+        has_expressions: config.session.subscription_filters,
+        refuses_unsupported: config.session.unsupported_filters == UnsupportedFilters::Refuse,
         rates: config.delivery_rates().into(),
     }
 }

@@ -5,13 +5,14 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use verge_broker_core::shard::api::{Answer, DrainPlan, DrainView, Mail, Query};
+use verge_broker_core::mail::Mail;
+use verge_broker_core::shard::api::{Answer, DrainPlan, DrainView, Query};
 use verge_mesh_proto::Service;
 use verge_runtime::clock;
 
 use super::Node;
 use crate::admin::custody;
-use crate::mailbox::shard::{Mailboxes, ShardMail};
+use crate::mailbox::shard::Mailboxes;
 
 /// How often it is looked how far the shards are.
 const LOOK: Duration = Duration::from_millis(50);
@@ -99,7 +100,7 @@ fn wait() {
 
 fn tell_shards(mailboxes: &Mailboxes, plan: Option<DrainPlan>) {
     for mailbox in mailboxes.shards.iter() {
-        mailbox.put(ShardMail(Mail::Drain(plan)));
+        mailbox.put(Mail::Drain(plan));
     }
 }
 
@@ -115,7 +116,7 @@ fn progress(mailboxes: &Mailboxes) -> Option<DrainView> {
         let answer = answer.clone();
         // There is room for all.
         let reply = Box::new(move |view| drop(answer.try_send(view)));
-        mailbox.put(ShardMail(Mail::Query(Query::Drain, reply)));
+        mailbox.put(Mail::Query(Query::Drain, reply));
     }
     let mut all: Option<DrainView> = None;
     for _ in 0..mailboxes.shards.len() {

@@ -2,9 +2,8 @@
 
 use verge_access::directory::copies::groups_of;
 use verge_broker_core::shared::NodeShared;
-use verge_config::internal::Configuration;
-use verge_mesh_proto::MeshCore;
-use verge_mesh_proto::internal::{StoredCopies, StoredTopology};
+use verge_config::Config;
+use verge_mesh_proto::{MeshCore, StoredCopies, StoredTopology};
 use verge_model::{Now, Role};
 use verge_service::mesh::leaves::{self, TopologyError};
 use verge_storage::Store;
@@ -32,7 +31,7 @@ enum Personal {
 impl Setup {
     /// `None` if the node can have no part in that. Call it before any session is restored and any policy is made.
     pub(super) fn prepare(
-        config: &Configuration,
+        config: &Config,
         shared: &NodeShared,
         (access, hub): (&Access, &HubMailbox),
         store: &dyn Store,
@@ -40,12 +39,12 @@ impl Setup {
         let Some(stored) = leaves::load(config, store)? else { return Ok(None) };
         let copies = StoredCopies::load(store)?;
         shared.use_leaves(config.node.role, &stored);
-        shared.pin_retained(config.added.retained.pinned_filters.clone());
+        shared.pin_retained(config.retained.pinned_filters.clone());
         let personal = match config.node.role {
             Role::Rsu if config.settings.issuers.contains(&config.node.id) => Personal::Replicated,
             Role::Rsu => {
                 access.fetch_through(hub.clone(), stored.has_only_copies());
-                let pinned_roles = config.added.auth.pinned_roles.clone();
+                let pinned_roles = config.auth.pinned_roles.clone();
                 Personal::Fetched { pinned_roles, stored: copies }
             }
             Role::Regional | Role::Cloud => Personal::Served(copies),
@@ -54,8 +53,8 @@ impl Setup {
     }
 
     /// Call it right after the core is made.
-    pub(super) fn begin(&self, core: &mut MeshCore, config: &Configuration, now: Now) {
-        leaves::set_up(core, &config.added.mesh, self.stored, now);
+    pub(super) fn begin(&self, core: &mut MeshCore, config: &Config, now: Now) {
+        leaves::set_up(core, &config.mesh, self.stored, now);
     }
 
     /// Call it when the core has its stored settings.

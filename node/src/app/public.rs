@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 
-use verge_config::internal::Configuration;
+use verge_config::Config;
 use verge_config::sections::ClientCertificate;
 use verge_service::admin::server::AdminServer;
 
 use crate::listener::ListenError;
-use crate::tls::live::{Live, Material};
+use crate::tls::live::Live;
 
-/// Returns the listeners' certificates too, which it reads if no listener has.
 pub(super) fn secure(
     server: AdminServer,
-    live: Option<Arc<Live>>,
-    config: &Configuration,
-) -> Result<(AdminServer, Option<Arc<Live>>), ListenError> {
-    if !config.is_public_tls_of_listeners() {
-        let has_tls = config.added.admin.public_tls;
-        return Ok((if has_tls { server.with_public_tls(None) } else { server }, live));
+    live: Option<&Arc<Live>>,
+    config: &Config,
+) -> Result<AdminServer, ListenError> {
+    if !config.admin.access.public_tls {
+        return Ok(server);
     }
-    let live = live.map_or_else(|| Material::load(&config.tls).map(Live::new), Ok)?;
-    let tls = live.tcp_config_asking(Box::new(|| ClientCertificate::None))?;
-    Ok((server.with_public_tls(Some(Arc::new(tls))), Some(live)))
+    let live = live.filter(|_| config.is_public_tls_of_listeners());
+    let tls = live
+        .map(|live| live.tcp_config_asking(Box::new(|| ClientCertificate::None)))
+        .transpose()?;
+    Ok(server.with_public_tls(tls.map(Arc::new)))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use verge_broker_core::shard::api::Mail;
+use verge_broker_core::mail::Mail;
 use verge_mesh::pem::expiry;
 use verge_rules::Closing;
 use verge_runtime::idle::Pace;
@@ -13,7 +13,6 @@ use verge_runtime::{clock, systemd};
 
 use super::signals::Signals;
 use super::{Node, Reason, Wanted, threads};
-use crate::mailbox::shard::ShardMail;
 
 /// How often it is looked whether the node has room for clients: other nodes may be told a little late.
 const SERVICE_PERIOD: Duration = Duration::from_secs(1);
@@ -121,7 +120,7 @@ impl Node {
                         let is_draining = is_leaving || *self.wanted.borrow() != Wanted::Serving;
                         self.tell_service(is_draining);
                         if is_draining && matches!(self.listeners.seats(), (0, _)) {
-                            self.mailboxes.shards[0].put(ShardMail(Mail::CloseWindows(Closing::All)));
+                            self.mailboxes.shards[0].put(Mail::CloseWindows(Closing::All));
                         }
                     }
                     thread = self.alarms.recv() => {
@@ -150,7 +149,7 @@ impl Node {
         self.listeners.stop();
         drop(self.access_runtime);
         for mailbox in self.mailboxes.shards.iter() {
-            mailbox.put(ShardMail(Mail::Shutdown));
+            mailbox.put(Mail::Shutdown);
         }
         let mut done = threads::join_by(std::mem::take(&mut threads.shards), deadline);
         self.mailboxes.hub.stop();

@@ -8,8 +8,9 @@ use verge_access::password::Authn;
 use verge_broker_core::hub::HubConfig;
 use verge_broker_core::late::LateWindow;
 use verge_broker_core::retained::RetainedLimits;
-use verge_broker_core::shard::api::{ShardConfig, ShardIndex, SteeringTerms, Terms};
+use verge_broker_core::shard::api::{ShardConfig, SteeringTerms, Terms};
 use verge_broker_core::topic_policy::{RuleError, TopicRule, TopicRules};
+use verge_broker_types::ids::ShardIndex;
 use verge_config::Config;
 use verge_config::memory::Shares;
 use verge_config::sections::SteeringSection;
@@ -255,12 +256,12 @@ fn on_host(url: &str, host: &str) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use verge_broker_core::topic_policy::Scope;
+    use verge_broker_types::scope::Scope;
+    use verge_config::Loader;
     use verge_model::{Class, Role};
     use verge_storage::Promise;
 
     use super::*;
-    use verge_config::Loader;
 
     #[test]
     fn a_core_is_left_for_the_rest() {
@@ -277,7 +278,7 @@ mod tests {
         ];
         loader.flag("test", "topics", rules.to_vec());
         loader.set("uplink.select=a/+").unwrap();
-        let config = loader.finish(Role::Rsu).unwrap().config;
+        let config = loader.resolve(Role::Rsu).unwrap();
         let rules = topic_rules(&config).unwrap();
         let outcome = rules.for_topic("a/b");
         assert_eq!((outcome.class, outcome.promise), (Class::Safety, Some(Promise::Memory)));

@@ -3,17 +3,14 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use verge_broker_core::copies::Copying;
-use verge_broker_core::internal::outdated_sessions;
+use verge_broker_core::copies::damage::outdated_sessions;
+use verge_broker_types::options::Copying;
 use verge_config::Config;
-use verge_mesh_proto::INCARNATION_AHEAD_MAX;
-use verge_mesh_proto::internal::Starts;
+use verge_mesh_proto::{INCARNATION_AHEAD_MAX, Starts};
 use verge_model::{Incarnation, NodeId};
 use verge_service::backup::manifest::MANIFEST;
-use verge_storage::internal::meta;
-use verge_storage::key::KeyBuf;
-use verge_storage::key::{Key as _, MetaKey};
-use verge_storage::{Batch, Family, Op, Store, StoreError};
+use verge_storage::key::{Key as _, KeyBuf, MetaKey};
+use verge_storage::{Batch, Family, Op, Store, StoreError, meta};
 use verge_storage_rocksdb::RocksStore;
 
 use super::{StartError, settings};

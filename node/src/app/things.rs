@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 
 use tokio::sync::{Notify, watch};
-use verge_broker_core::internal::ThingTurn;
 use verge_broker_core::shared::NodeShared;
+use verge_broker_core::things::driver::ThingTurn;
 use verge_broker_core::things::{ThingDriver, ThingSettings};
 use verge_config::Config;
 use verge_mesh_proto::settings::Setting;
@@ -56,7 +56,7 @@ impl ThingThread {
                 loop {
                     let ThingTurn { hub, shard, due } = driver.step(clock.now());
                     hub.into_iter().for_each(|mail| mailboxes.hub.send(mail));
-                    shard.into_iter().for_each(|mail| mailboxes.shards[0].send(mail));
+                    shard.into_iter().for_each(|mail| mailboxes.shards[0].put(mail));
                     let wait = due.map_or(HEARTBEAT, |due| due.since(clock.now().mono));
                     tokio::select! {
                         biased;

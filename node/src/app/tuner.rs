@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use verge_access::password::Authn;
-use verge_broker_core::internal::{OutputLimits, ToHub, ToShard};
-use verge_broker_core::shard::api::ShardIndex;
+use verge_broker_core::mail::{HubMail, Mail, OutputLimits};
 use verge_broker_core::shared::NodeShared;
-use verge_config::ConfigError;
-use verge_config::internal::Configuration;
+use verge_broker_types::ids::ShardIndex;
+use verge_config::{Config, ConfigError};
 use verge_service::fleet::Fleet;
 use verge_service::mesh::leaves;
 use verge_service::telemetry::Level;
@@ -34,7 +33,7 @@ impl Parts {
             let has_limits = ["topics", "queue.", "session.", "retained.", "realms", "usage."]
                 .into_iter()
                 .any(changes);
-            let topology = changes("mesh.topology").then(|| leaves::stance(&config.added.mesh));
+            let topology = changes("mesh.topology").then(|| leaves::stance(&config.mesh));
             let (parts, config) = (self.clone(), config.clone());
             Ok(Box::new(move || {
                 level.into_iter().for_each(Level::apply);
@@ -43,16 +42,16 @@ impl Parts {
                     parts.set_limits(&config);
                 }
                 if let Some(chosen) = topology {
-                    parts.mailboxes.hub.send(ToHub::Topology(chosen));
+                    parts.mailboxes.hub.send(HubMail::Topology(chosen));
                 }
                 parts.fleet.reconfigure(&config);
             }))
         })
     }
 
-    fn set_limits(&self, config: &Configuration) {
+    fn set_limits(&self, config: &Config) {
         self.shared.set_realm_quotas(&config.realms);
-        self.shared.realms.set_usage_interval(config.added.usage.interval());
+        self.shared.realms.set_usage_interval(config.usage.interval());
         self.shared.subscribers().configure(extensions::subscribers(config));
         self.shared.retained.set_limits(settings::retained(config));
         let outputs = settings::outputs(config, self.mailboxes.shards.len());
@@ -62,7 +61,7 @@ impl Parts {
             u16::try_from(self.mailboxes.shards.len()).expect("shards are counted in 16 bits");
         for (index, mailbox) in (0..count).map(ShardIndex).zip(self.mailboxes.shards.iter()) {
             let limits = settings::shard(config, index, count, self.users.clone());
-            mailbox.send(ToShard::Configure(limits.into(), outputs));
+            mailbox.put(Mail::Configure(limits.into(), outputs));
         }
     }
 }

@@ -95,6 +95,9 @@ pub enum AccessCommand {
         /// Admit the node again
         #[arg(long)]
         undo: bool,
+        /// Revoke it although it is a running issuer
+        #[arg(long)]
+        force: bool,
     },
     /// List the revoked nodes
     RevokedNodes,
@@ -251,9 +254,10 @@ pub(super) fn run(
             let query = realm.map(|realm| format!("?realm={}", escaped(realm))).unwrap_or_default();
             change(Method::DELETE, &format!("bans/{kind}/{}{query}", escaped(who)), None)
         }
-        AccessCommand::RevokeNode { node, undo } => {
+        AccessCommand::RevokeNode { node, undo, force } => {
             let method = if *undo { Method::DELETE } else { Method::PUT };
-            change(method, &format!("revoked-nodes/{}", escaped(node)), None)
+            let query = if *force && !undo { "?force=true" } else { "" };
+            change(method, &format!("revoked-nodes/{}{query}", escaped(node)), None)
         }
         AccessCommand::RevokedNodes => return list("revoked-nodes", NODES),
         AccessCommand::ReissueSettings => {

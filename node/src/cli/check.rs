@@ -1,9 +1,9 @@
 //! `verge check`
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
-use verge_config::{ConfigError, Loaded, Loader};
+use verge_config::{Config, ConfigError, Loader};
 use verge_model::Role;
 use verge_runtime::command::{Failure, print_ignoring_closed_pipe};
 use verge_service::fleet::{Local, Managed, report_problems};
@@ -24,12 +24,6 @@ pub(super) struct CheckArgs {
     strict: bool,
 }
 
-impl CheckArgs {
-    pub(super) fn of(file: PathBuf) -> Self {
-        Self { file: Some(file), config: None, strict: false }
-    }
-}
-
 /// A file without the environment.
 pub(super) struct FileOnly(pub(super) PathBuf);
 
@@ -43,21 +37,12 @@ impl Local for FileOnly {
         loader.file(&self.0).map(|()| loader)
     }
 
-    fn finish(&self, loader: Loader) -> Result<Loaded, ConfigError> {
-        let loaded = loader.finish(self.role())?;
-        let checked = verge_config::check(&loaded.config);
-        checked
-            .map(|()| loaded)
+    fn finish(&self, loader: Loader) -> Result<Config, ConfigError> {
+        loader
+            .resolve(self.role())?
+            .checked()
             .map_err(|it| ConfigError::Conflict(format!("{}: {it}", self.0.display())))
     }
-}
-
-/// `verge check`.
-///
-/// # Errors
-/// What is wrong with the file.
-pub fn check(file: &Path) -> Result<(), Failure> {
-    run(&CheckArgs::of(file.to_owned()))
 }
 
 pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
@@ -65,20 +50,20 @@ pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
     let (loaded, mut problems) =
         Managed::examine(FileOnly(file.clone()), crate::preflight::problems_and_advice)
             .map_err(Failure::setup)?;
-    if let Some((key, missing)) = missing_feature(&loaded.config, FEATURES) {
+    if let Some((key, missing)) = missing_feature(&loaded, FEATURES) {
         return Err(Failure::setup(format!("{}: {key}: {missing}", file.display())));
     }
     crate::listener::terminal::check_feature(&loaded)
         .map_err(|error| Failure::setup(format!("{}: {error}", file.display())))?;
     #[cfg(feature = "signatures")]
-    for it in crate::signatures::load(&loaded.config.signatures)
+    for it in crate::signatures::load(&loaded.signatures)
         .map_err(|error| Failure::setup(format!("{}: {error}", file.display())))?
         .expiries
     {
         let problem = it.problem(verge_runtime::clock::now_secs());
         problems.extend(problem.map(|text| format!("{} = {:?}: it {text}", it.setting, it.file)));
     }
-    if loaded.sources.is_empty() && !args.strict {
+    if loaded.origins.is_empty() && !args.strict {
         problems.push("it sets no key, so all defaults apply".to_owned());
     }
     problems.iter_mut().for_each(|it| *it = format!("{}: {it}", file.display()));

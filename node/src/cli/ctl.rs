@@ -42,7 +42,7 @@ pub struct CtlArgs {
     #[arg(long, global = true)]
     mesh: bool,
     #[command(subcommand)]
-    command: super::ctl_command::Command,
+    command: CtlCommand,
 }
 
 /// Options of `verge backup`, which is `verge ctl backup`.
@@ -71,7 +71,7 @@ pub fn run_backup(args: BackupArgs) -> Result<(), Failure> {
         limit: 1,
         at_node: None,
         mesh: false,
-        command: CtlCommand::Backup { dir }.into(),
+        command: CtlCommand::Backup { dir },
     })
 }
 
@@ -114,6 +114,9 @@ pub enum CtlCommand {
     ForgetNode {
         /// The node's id
         node: String,
+        /// Give up the acknowledged data that it holds, or that waits for it
+        #[arg(long)]
+        force: bool,
     },
     /// Reload the configuration; listener and certificate changes apply, and clients stay connected
     Reload,
@@ -186,7 +189,7 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
     let node =
         args.at_node.as_deref().map(|it| format!("&node={}", escaped(it))).unwrap_or_default();
     let has_lists = matches!(
-        args.command.kind,
+        args.command,
         CtlCommand::Clients
             | CtlCommand::Sessions { client: None }
             | CtlCommand::Subscriptions
@@ -195,14 +198,14 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
     );
     if args.mesh
         && !has_lists
-        && !matches!(args.command.kind, CtlCommand::Ledger { .. } | CtlCommand::Warnings(_))
+        && !matches!(args.command, CtlCommand::Ledger { .. } | CtlCommand::Warnings(_))
     {
         return Err(Failure::setup("this command does not take --mesh"));
     }
     let takes_node = has_lists
-        || matches!(&args.command.kind, CtlCommand::Fleet(it) if it.takes_node())
+        || matches!(&args.command, CtlCommand::Fleet(it) if it.takes_node())
         || matches!(
-            args.command.kind,
+            args.command,
             CtlCommand::Nodes
                 | CtlCommand::Access(super::access::AccessCommand::Auth(_))
                 | CtlCommand::Outbox
@@ -218,7 +221,7 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
     let scope = if args.mesh && has_lists { "&scope=mesh" } else { "" };
     let page = format!("?page={}&limit={}{scope}{node}", args.page, args.limit);
     let list = |what: &str| get(args, &format!("/api/v1/{what}{page}"));
-    let (answer, columns) = match &args.command.kind {
+    let (answer, columns) = match &args.command {
         CtlCommand::Nodes => (list("members")?, mesh::NODES),
         CtlCommand::Fleet(command) => return super::fleet::run(args, command, &page),
         CtlCommand::Clients => {
@@ -239,16 +242,9 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
         CtlCommand::Storage => (get(args, "/api/v1/storage")?, &[] as Columns),
         CtlCommand::Backup { dir } => (backup(args, dir)?, &[] as Columns),
         CtlCommand::Drain(options) => return drain::run(args, options),
-        CtlCommand::ForgetNode { node } => {
-            let path =
-                format!("/api/v1/members/{}?force={}", escaped(node), args.command.is_forced);
+        CtlCommand::ForgetNode { node, force } => {
+            let path = format!("/api/v1/members/{}?force={force}", escaped(node));
             (args.api.send(Method::DELETE, &path, None, Some(FORGET_TIMEOUT))?, &[] as Columns)
-        }
-        CtlCommand::Access(AccessCommand::RevokeNode { node, undo: false })
-            if args.command.is_forced =>
-        {
-            let path = format!("/api/v1/revoked-nodes/{}?force=true", escaped(node));
-            (args.api.call(Method::PUT, &path, None)?, &[] as Columns)
         }
         CtlCommand::Access(command) => access::run(&args.api, command, &page)?,
         CtlCommand::Rules { change } => rules::ctl(&args.api, change.as_ref(), &page)?,
@@ -265,19 +261,19 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
     };
     let text = if args.json {
         format!("{answer}\n")
-    } else if matches!(args.command.kind, CtlCommand::Storage) {
+    } else if matches!(args.command, CtlCommand::Storage) {
         super::storage::text(&answer)
-    } else if matches!(args.command.kind, CtlCommand::Ledger { .. }) {
+    } else if matches!(args.command, CtlCommand::Ledger { .. }) {
         super::ledger::text(&answer)
-    } else if matches!(args.command.kind, CtlCommand::Sessions { client: Some(_) }) {
+    } else if matches!(args.command, CtlCommand::Sessions { client: Some(_) }) {
         mesh::session(&answer)
     } else if columns.is_empty() {
         outline(&answer)
     } else {
         let entries = answer["items"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let mut text = if matches!(args.command.kind, CtlCommand::Nodes) {
+        let mut text = if matches!(args.command, CtlCommand::Nodes) {
             mesh::nodes(entries)
-        } else if matches!(args.command.kind, CtlCommand::Access(_)) {
+        } else if matches!(args.command, CtlCommand::Access(_)) {
             table(columns, &access::rows(entries))
         } else {
             table(columns, entries)

@@ -18,7 +18,6 @@ const COLUMNS: Columns = &[
 
 /// What becomes of dead letters.
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum DeadLetterChange {
     /// Send their rows again, behind those that wait
     Replay(Choice),
@@ -28,7 +27,6 @@ pub enum DeadLetterChange {
 
 /// Dead letters of one destination.
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct Choice {
     /// webhook:NAME, bridge:NAME or rule:ID; at verge-cloud, sink:NAME or source:NAME
     destination: String,

@@ -199,7 +199,7 @@ fn set_up(args: &InitArgs, dir: &Path) -> Result<(), Failure> {
     for (name, token) in files.into_iter().zip(tokens) {
         write_new(&dir.join(name), 0o600, &(token + "\n"))?;
     }
-    Managed::inspect(FileOnly(file), |_| Vec::new()).map(drop).map_err(Failure::setup)
+    Managed::examine(FileOnly(file), |_| Vec::new()).map(drop).map_err(Failure::setup)
 }
 
 /// Returns its certificate and its revocation list.

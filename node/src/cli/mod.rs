@@ -7,7 +7,6 @@ pub mod access;
 mod api;
 mod check;
 pub mod ctl;
-mod ctl_command;
 pub mod dead_letters;
 mod drain;
 mod fleet;
@@ -20,7 +19,6 @@ pub mod passwd;
 pub mod pki;
 mod program;
 mod release;
-mod released;
 pub mod rules;
 pub mod run;
 pub mod storage;
@@ -32,12 +30,9 @@ use std::process::ExitCode;
 
 use verge_config::Config;
 use verge_model::feature::MissingFeature;
-pub use verge_runtime::command::{EXIT_FAILED, EXIT_SETUP, Failure};
-pub use verge_service::manual;
+use verge_runtime::command::Failure;
 
-pub use self::check::check;
 pub use self::program::main;
-pub use self::released::{Cli, Command};
 
 /// The cargo features, and whether this build has each.
 pub const FEATURES: &[(&str, bool)] = &[
@@ -94,7 +89,7 @@ mod tests {
     fn check_names_a_missing_feature_and_the_command_that_builds_it() {
         let mut loader = verge_config::Loader::new();
         loader.set("auth.chain=[{type='builtin'}, {type='redis'}]").unwrap();
-        let config = loader.finish(verge_model::Role::Rsu).unwrap().config;
+        let config = loader.resolve(verge_model::Role::Rsu).unwrap();
         assert_eq!(missing_feature(&config, &[("redis", true), ("otlp", false)]), None);
         let (key, missing) = missing_feature(&config, &[("redis", false)]).unwrap();
         assert_eq!(key, "auth.chain[1].type");
@@ -103,7 +98,6 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        Cli::command().debug_assert();
         program::Command::command().debug_assert();
     }
 
@@ -133,19 +127,21 @@ mod tests {
             "ctl kick vehicle-7",
             "ctl drain",
             "ctl reload",
+            "init",
+            "check --strict --config f",
+            "pki crl",
+            "run --join-token-file t",
+            "ctl config set a=b --node n --dry-run",
             "bench --quick --only pairs,idle --peers verge,null --json a.json --svg a.svg",
             "bench run --target 127.0.0.1:1883 --pid 1 --shape fan-out --qos 1 --rate 1000",
             "bench null --listen 127.0.0.1:0",
         ] {
             let words = std::iter::once("verge").chain(line.split_whitespace());
-            let released =
-                program::Command::from(Cli::try_parse_from(words.clone()).unwrap().command);
-            let own = program::Command::try_parse_from(words).unwrap();
-            assert_eq!(format!("{released:?}"), format!("{own:?}"));
+            assert!(program::Command::try_parse_from(words).is_ok(), "{line}");
         }
         for line in ["", "run --nonsense", "ctl", "ctl kick", "pki issue node"] {
             let words = std::iter::once("verge").chain(line.split_whitespace());
-            assert!(Cli::try_parse_from(words).is_err(), "{line}");
+            assert!(program::Command::try_parse_from(words).is_err(), "{line}");
         }
     }
 }

@@ -50,6 +50,8 @@ pub enum PkiCommand {
         #[arg(long, value_name = "FILE")]
         key_passphrase_file: Option<PathBuf>,
     },
+    Crl(CrlArgs),
+    Sign(SignArgs),
 }
 
 /// The type of a certificate.
@@ -98,13 +100,15 @@ pub fn run(command: &PkiCommand) -> Result<(), Failure> {
             let list = ca.revoke(cert).map_err(Failure::setup)?;
             println!("revoked; give nodes the list {}", list.display());
         }
+        PkiCommand::Crl(args) => renew_crl(args)?,
+        PkiCommand::Sign(args) => sign(args)?,
     }
     Ok(())
 }
 
 /// Sign the revocation list again, for at least two years
 #[derive(Debug, clap::Args)]
-pub(super) struct CrlArgs {
+pub struct CrlArgs {
     /// Directory of the CA
     #[arg(long, value_name = "DIR", default_value = "verge-ca")]
     ca: PathBuf,
@@ -113,7 +117,7 @@ pub(super) struct CrlArgs {
     key_passphrase_file: Option<PathBuf>,
 }
 
-pub(super) fn renew_crl(args: &CrlArgs) -> Result<(), Failure> {
+fn renew_crl(args: &CrlArgs) -> Result<(), Failure> {
     let ca = CaFolder { dir: &args.ca, key_passphrase_file: args.key_passphrase_file.as_deref() };
     println!("give nodes the list {}", ca.renew_crl().map_err(Failure::setup)?.display());
     Ok(())
@@ -121,7 +125,7 @@ pub(super) fn renew_crl(args: &CrlArgs) -> Result<(), Failure> {
 
 /// Issue a client's certificate for its own request, so that its key never leaves it
 #[derive(Debug, clap::Args)]
-pub(super) struct SignArgs {
+pub struct SignArgs {
     /// The certificate request (PKCS #10), in PEM or DER
     request: PathBuf,
     /// The client's name, in place of the request's common name
@@ -141,7 +145,7 @@ pub(super) struct SignArgs {
     key_passphrase_file: Option<PathBuf>,
 }
 
-pub(super) fn sign(args: &SignArgs) -> Result<(), Failure> {
+fn sign(args: &SignArgs) -> Result<(), Failure> {
     let ca = CaFolder { dir: &args.ca, key_passphrase_file: args.key_passphrase_file.as_deref() };
     let validity = args.days.map_or_else(Validity::default, Validity::days);
     let signed = ca.sign_request(&args.request, args.name.as_deref(), validity, &args.out);

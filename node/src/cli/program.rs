@@ -2,16 +2,17 @@
 
 use std::process::ExitCode;
 
-use clap::{Arg, ArgAction, CommandFactory as _, Parser, Subcommand};
+use clap::{Arg, ArgAction, CommandFactory as _, Parser};
 use verge_runtime::command::Failure;
 use verge_service::fleet::TokenArgs;
-use verge_service::version::{matches, parsed};
+use verge_service::manual;
+use verge_service::version::parse_args;
 use verge_tools::{bench, command as client, demo};
 
 use super::check::CheckArgs;
 use super::{
-    FEATURES, check, ctl, functions, import, init, manual, passwd, pki, release, rules, run,
-    storage, wait_for,
+    FEATURES, check, ctl, functions, import, init, passwd, pki, release, rules, run, storage,
+    wait_for,
 };
 
 /// Whether this is the build of `make dist`, which links neither the demo nor the benchmark.
@@ -40,7 +41,7 @@ pub(super) enum Command {
     Import(import::ImportCommand),
     /// Create trial certificates for mesh nodes, servers and clients
     #[command(subcommand)]
-    Pki(Pki),
+    Pki(pki::PkiCommand),
     /// Make release keys, and sign programs for a rollout
     #[command(subcommand)]
     Program(release::ReleaseCommand),
@@ -68,17 +69,9 @@ pub(super) enum Command {
     Manual(manual::ManualCommand),
 }
 
-#[derive(Debug, Subcommand)]
-pub(super) enum Pki {
-    #[command(flatten)]
-    Released(pki::PkiCommand),
-    Crl(pki::CrlArgs),
-    Sign(pki::SignArgs),
-}
-
 /// The `verge` program. `give_back` makes its allocator return freed pages to the system.
 pub fn main(commit: &str, give_back: fn()) -> ExitCode {
-    dispatch(parsed(&matches(command(), commit, FEATURES)), give_back)
+    dispatch(parse_args(command(), commit, FEATURES), give_back)
         .unwrap_or_else(|it| it.report("verge"))
 }
 
@@ -88,9 +81,7 @@ fn dispatch(given: Command, give_back: fn()) -> Result<ExitCode, Failure> {
         Command::Run { args, token } => run::run(run::Sources(args, token), give_back),
         Command::Check(args) => check::run(&args),
         Command::Import(command) => import::run(&command),
-        Command::Pki(Pki::Released(command)) => pki::run(&command),
-        Command::Pki(Pki::Crl(args)) => pki::renew_crl(&args),
-        Command::Pki(Pki::Sign(args)) => pki::sign(&args),
+        Command::Pki(command) => pki::run(&command),
         Command::Program(command) => release::run(&command),
         Command::Passwd(args) => passwd::run(&args),
         Command::Rules(command) => rules::run(&command),
@@ -131,22 +122,4 @@ fn refusing_host(command: clap::Command) -> clap::Command {
 fn with_global_heading(command: clap::Command) -> clap::Command {
     command
         .mut_args(|arg| if arg.is_global_set() { arg.help_heading("Global options") } else { arg })
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_added_commands_and_options_parse() {
-        for line in [
-            "init",
-            "check --strict --config f",
-            "check f",
-            "pki crl",
-            "run --join-token-file t",
-            "ctl config set a=b --node n --dry-run",
-        ] {
-            let parsed = super::command().try_get_matches_from(format!("verge {line}").split(' '));
-            assert!(parsed.is_ok(), "{line}");
-        }
-    }
 }

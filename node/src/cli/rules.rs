@@ -107,7 +107,7 @@ pub fn run(RulesCommand::Test(args): &RulesCommand) -> Result<(), Failure> {
     if let Some(file) = &args.config {
         let mut loader = Loader::new();
         loader.file(file).map_err(Failure::setup)?;
-        let config = loader.finish(verge_model::Role::Rsu).map_err(Failure::setup)?.config;
+        let config = loader.resolve(verge_model::Role::Rsu).map_err(Failure::setup)?;
         schemas = Catalog::load(&config).map_err(Failure::setup)?.schemas().clone();
     }
     let context = codec::from_json(args.context.as_bytes());

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use verge_config::{CommandLine, ConfigError, Loaded, Loader, Source};
+use verge_config::{CommandLine, Config, ConfigError, Loader, Source};
 use verge_model::Role;
 use verge_runtime::command::{Failure, environment};
 use verge_runtime::private::Readers;
@@ -56,7 +56,7 @@ impl RunArgs {
     ///
     /// # Errors
     /// The first thing that is wrong, in one line.
-    pub fn load(&self, env: impl Iterator<Item = (String, String)>) -> Result<Loaded, ConfigError> {
+    pub fn load(&self, env: impl Iterator<Item = (String, String)>) -> Result<Config, ConfigError> {
         finish(self.loader(env)?)
     }
 
@@ -92,7 +92,7 @@ impl Local for Sources {
         Ok(self.1.add_to(self.0.loader(environment())?))
     }
 
-    fn finish(&self, loader: Loader) -> Result<Loaded, ConfigError> {
+    fn finish(&self, loader: Loader) -> Result<Config, ConfigError> {
         finish(loader)
     }
 }
@@ -104,7 +104,7 @@ pub(super) fn run(sources: Sources, give_back: fn()) -> Result<(), Failure> {
         telemetry::init(&config.log).map_err(Failure::setup)?;
         let again = Arc::clone(managed);
         let source = Box::new(move || again.configuration());
-        match Node::start_managed(Arc::clone(managed), config, source, give_back)
+        match Node::start(Arc::clone(managed), config, source, give_back)
             .map_err(Failure::setup)?
             .serve()
         {
@@ -114,29 +114,28 @@ pub(super) fn run(sources: Sources, give_back: fn()) -> Result<(), Failure> {
     })
 }
 
-fn finish(loader: Loader) -> Result<Loaded, ConfigError> {
-    let loaded = loader.finish(Role::Rsu)?;
-    if loaded.config.node.role == Role::Cloud {
-        let place = loaded.sources.get("node.role").map_or(String::new(), Source::to_string);
+fn finish(loader: Loader) -> Result<Config, ConfigError> {
+    let loaded = loader.resolve(Role::Rsu)?;
+    if loaded.node.role == Role::Cloud {
+        let place = loaded.origins.get("node.role").map_or(String::new(), Source::to_string);
         return Err(ConfigError::Conflict(format!(
             "{place}: node.role = \"cloud\": run this with `verge-cloud run`"
         )));
     }
-    verge_config::check(&loaded.config)?;
-    Ok(loaded)
+    loaded.checked()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn load(args: &RunArgs) -> Result<Loaded, ConfigError> {
+    fn load(args: &RunArgs) -> Result<Config, ConfigError> {
         args.load(std::iter::once(("VERGE__NODE__REGION".to_owned(), "north".to_owned())))
     }
 
     #[test]
     fn without_options_a_node_serves_this_machine() {
-        let config = RunArgs::default().load(std::iter::empty()).unwrap().config;
+        let config = RunArgs::default().load(std::iter::empty()).unwrap();
         assert_eq!(config.listeners.len(), 1);
         assert_eq!(config.listeners[0].url.0.to_string(), "tcp://127.0.0.1:1883");
         assert!(!config.mesh.is_on());
@@ -153,7 +152,7 @@ mod tests {
             set: vec!["mesh.dev=true".to_owned(), "node.region=west".to_owned()],
             ..RunArgs::default()
         };
-        let config = load(&args).unwrap().config;
+        let config = load(&args).unwrap();
         assert_eq!((config.node.region.as_str(), config.listeners.len()), ("south", 2));
         assert!(config.mesh.is_on() && config.mesh.dev);
 

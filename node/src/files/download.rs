@@ -15,7 +15,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use verge_broker_core::internal::Freshness;
+use verge_broker_core::catch_up::Freshness;
 use verge_files::{CHUNK_BYTES, Digest, Manifest, range};
 use verge_model::Millis;
 use verge_service::admin::guard::FORWARDING_HEADERS;

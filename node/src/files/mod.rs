@@ -24,7 +24,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
-use verge_broker_core::internal::{FileHost, ToHub};
+use verge_broker_core::components::FileHost;
+use verge_broker_core::mail::HubMail;
 use verge_broker_core::shared::NodeShared;
 use verge_config::Config;
 use verge_files::{Chunk, Digest, Files, Job, Manifest, Output, SETTING_PREFIX};
@@ -186,7 +187,7 @@ impl FileService {
                 {
                     self.run(job)
                 }
-                Output::Run(_) | Output::Send(..) | Output::Answer(..) | _ => self.act(output),
+                Output::Run(_) | Output::Send(..) | Output::Answer(..) => self.act(output),
             }
         }
         waiting.await.ok().flatten()
@@ -210,7 +211,7 @@ impl FileService {
 
     fn act(self: &Arc<Self>, output: Output) {
         match output {
-            Output::Send(peer, frame) => self.hub.send(ToHub::Send(peer, Channel::Files, frame)),
+            Output::Send(peer, frame) => self.hub.send(HubMail::Send(peer, Channel::Files, frame)),
             Output::Answer(ticket, bytes) => {
                 // Its client may have gone.
                 let _ = self.requests.lock().remove(&ticket).map(|it| it.send(bytes));
@@ -219,7 +220,6 @@ impl FileService {
                 let (this, Ok(runtime)) = (Arc::clone(self), self.handle()) else { return };
                 runtime.spawn_blocking(move || this.run(job));
             }
-            _ => {}
         }
     }
 

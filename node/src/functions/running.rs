@@ -8,10 +8,10 @@ use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use verge_broker_core::internal::Amount;
-use verge_broker_core::internal::ToShard;
+use verge_broker_core::mail::Mail;
 use verge_broker_core::rules::{Custody, Outputs};
 use verge_broker_core::shared::NodeShared;
+use verge_broker_core::usage::Amount;
 use verge_functions::{Count, Function, Report, Runner, StateChanges};
 use verge_runtime::clock::wall;
 use verge_storage::{Family, KeyRange, StoreError};
@@ -210,7 +210,7 @@ impl Outlet {
             }
         }));
         let outputs = Outputs { function: Arc::clone(function), effects, callers, custody };
-        self.shard.send(ToShard::Outputs(Box::new(outputs), author.map(Into::into)));
+        self.shard.put(Mail::Outputs(Box::new(outputs), author.map(Into::into)));
         commit
     }
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use verge_access::context::ClientIdBinding;
 use verge_access::password::{claimed_principal, credentials};
-use verge_broker_core::shard::api::{Admission, ConnectionInfo, ShardIndex};
+use verge_broker_core::shard::api::{Admission, ConnectionInfo};
+use verge_broker_types::ids::ShardIndex;
 use verge_config::sections::Anonymous;
 use verge_model::ClientKey;
 use verge_mqtt_proto::{Packet, ProtocolVersion, ReasonCode, decode};

@@ -3,18 +3,19 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use verge_broker_core::internal::{ListenerKind, OwnListener, is_loopback_host};
-use verge_config::internal::{AddedListener, Advertise, Configuration};
+use verge_broker_core::places::advertised::{ListenerKind, OwnListener, is_loopback_host};
+use verge_config::Config;
 use verge_config::sections::{ClientCertificate, ListenerSection};
 use verge_config::text::{ListenerUrl, Text};
+use verge_config::vehicles::Advertise;
 use verge_mesh_proto::grants::Grant;
-use verge_model::internal::hash::fnv1a;
+use verge_model::hash::fnv1a;
 
 use crate::tls::names::ServerNames;
 
 /// What a node's addresses depend on.
 pub(crate) struct Advertiser<'a> {
-    pub(crate) config: &'a Configuration,
+    pub(crate) config: &'a Config,
     /// The names of the listeners' certificates, if there are any.
     pub(crate) names: Option<ServerNames>,
     pub(crate) grant: Option<Grant>,
@@ -38,11 +39,10 @@ fn moved(url: &ListenerUrl, host: &str, port: Option<u16>) -> ListenerUrl {
 impl Advertiser<'_> {
     /// `bound` gives the URL, with its real port, of each listener of the configuration in turn.
     pub(crate) fn listeners(&self, bound: &[Arc<str>]) -> Vec<OwnListener> {
-        let own = self.config.client_listeners().zip(bound).map(|((section, added), bound)| {
+        let own = self.config.listeners.iter().zip(bound).map(|(section, bound)| {
             let url = bound.parse().unwrap_or_else(|_| section.url.0.clone());
-            let advertised =
-                self.url_of(&url, section, &added).map(|url| self.granted(&url).into());
-            let kind = match added.name {
+            let advertised = self.url_of(&url, section).map(|url| self.granted(&url).into());
+            let kind = match section.name.as_deref() {
                 Some(name) => ListenerKind::Named(name.into()),
                 None => ListenerKind::Unnamed(self.terms_of(section)),
             };
@@ -54,10 +54,10 @@ impl Advertiser<'_> {
     /// One line for each listener to which clients should be sent and cannot.
     pub(crate) fn problems(&self) -> Vec<String> {
         let is_steering = self.config.steering.enabled && self.config.mesh.is_on();
-        let problem = |(section, added): (&ListenerSection, AddedListener)| {
+        let problem = |section: &ListenerSection| {
             let url = &section.url.0;
-            let cause = match (&added.advertise, self.url_of(url, section, &added)) {
-                _ if added.terminals.is_on() => return None,
+            let cause = match (&section.advertise, self.url_of(url, section)) {
+                _ if section.terminals.is_on() => return None,
                 (Some(_), Some(chosen)) if self.granted(&chosen) != chosen.to_string() => {
                     format!("this node's grant lacks the host {}", host_of(&chosen))
                 }
@@ -79,17 +79,12 @@ impl Advertiser<'_> {
             };
             Some(format!("listeners.advertise of {url}: {cause}"))
         };
-        self.config.client_listeners().filter_map(problem).collect()
+        self.config.listeners.iter().filter_map(problem).collect()
     }
 
-    fn url_of(
-        &self,
-        url: &ListenerUrl,
-        section: &ListenerSection,
-        added: &AddedListener,
-    ) -> Option<ListenerUrl> {
-        match &added.advertise {
-            _ if added.terminals.is_on() => return None,
+    fn url_of(&self, url: &ListenerUrl, section: &ListenerSection) -> Option<ListenerUrl> {
+        match &section.advertise {
+            _ if section.terminals.is_on() => return None,
             Some(Text(Advertise::At { host, port })) => return Some(moved(url, host, *port)),
             Some(Text(Advertise::None)) => return None,
             // Its own address admits only the proxy.
@@ -156,21 +151,21 @@ impl Advertiser<'_> {
 
 /// The URLs for a node's handshake, by which earlier releases redirect. `usual` has one for each listener.
 pub(crate) fn for_handshake(
-    config: &Configuration,
+    config: &Config,
     own: &[OwnListener],
     usual: Vec<String>,
 ) -> Vec<String> {
     let chosen =
-        config.client_listeners().zip(own).zip(&usual).filter_map(|(((_, added), own), usual)| {
-            match added.advertise {
-                _ if added.terminals.is_on() => None,
+        config.listeners.iter().zip(own).zip(&usual).filter_map(|((section, own), usual)| {
+            match section.advertise {
+                _ if section.terminals.is_on() => None,
                 Some(_) => own.advertised.as_deref().map(str::to_owned),
                 None => Some(usual.clone()),
             }
         });
     // A node without any counts as one that serves no clients.
-    let shown = config.client_listeners().zip(&usual);
-    let shown = shown.map(|((_, added), usual)| added.terminals.protocol.in_url(usual));
+    let shown = config.listeners.iter().zip(&usual);
+    let shown = shown.map(|(section, usual)| section.terminals.protocol.in_url(usual));
     Some(Vec::from_iter(chosen)).filter(|all| !all.is_empty()).unwrap_or_else(|| shown.collect())
 }
 

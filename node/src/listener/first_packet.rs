@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use verge_access::password::claimed_principal;
-use verge_broker_core::shard::api::ShardIndex;
+use verge_broker_types::ids::ShardIndex;
 use verge_model::ClientKey;
 use verge_mqtt_proto::{DecodeLimits, Packet, ProtocolVersion, decode};
 

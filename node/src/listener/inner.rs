@@ -9,10 +9,10 @@ use std::os::fd::OwnedFd;
 
 use tokio::net::UnixStream;
 use verge_access::Login;
-use verge_broker_core::shard::api::{Admission, ConnectionInfo, ShardIndex};
+use verge_broker_core::shard::api::{Admission, ConnectionInfo};
+use verge_broker_types::ids::ShardIndex;
 use verge_model::ClientKey;
-use verge_model::internal::RADIO_LISTENER;
-use verge_model::wire::API_LISTENER;
+use verge_model::wire::{API_LISTENER, RADIO_LISTENER};
 use verge_storage::Promise;
 
 use super::room::Seats;

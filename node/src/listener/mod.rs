@@ -39,7 +39,6 @@ use tokio::sync::watch;
 use verge_access::context::{Context, NameSource};
 use verge_broker_core::shard::api::{Admission, ConnectionInfo};
 use verge_config::Config;
-use verge_config::internal::TerminalKeys;
 use verge_config::memory::Shares;
 use verge_config::sections::{Anonymous, ClientCertificate, ListenerSection, NodeSection};
 use verge_config::text::{ListenerUrl, Network, Text};
@@ -255,13 +254,8 @@ impl Listener {
     }
 
     /// Sets what connections to come speak. Whether its keys are others.
-    pub(crate) fn set_terminals(
-        &self,
-        section: &ListenerSection,
-        keys: &TerminalKeys,
-        config: &Config,
-    ) -> bool {
-        let before = self.terminals();
+    pub(crate) fn set_terminals(&self, section: &ListenerSection, config: &Config) -> bool {
+        let (keys, before) = (&section.terminals, self.terminals());
         self.terminals.store(Terminals::of(section, keys, config, before.as_deref()).map(Arc::new));
         before.map_or(keys.is_on(), |before| before.keys != *keys)
     }

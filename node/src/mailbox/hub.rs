@@ -8,15 +8,15 @@ use std::task::Context;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use verge_broker_core::hub::Hub;
-use verge_broker_core::internal::ToHub;
-use verge_broker_core::shard::api::{HubMail, Ticket};
+use verge_broker_core::mail::HubMail;
+use verge_broker_core::shard::api::Ticket;
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{RegistryEntry, Service};
 use verge_model::{ClientKey, NodeId, NodeKey};
 use verge_service::admin::remote::Inbox;
 use verge_storage::{LogKey, StoreError};
 
-use super::{HUB_MAIL_MAX, Mailbox, Piece, Weigh};
+use super::{HUB_MAIL_MAX, Mailbox, Weigh};
 
 /// A piece of mail for the mesh thread.
 pub enum HubItem {
@@ -42,14 +42,6 @@ impl Weigh for HubItem {
     }
 }
 
-impl Weigh for ToHub {
-    fn weight(&self) -> usize {
-        1
-    }
-}
-
-pub(crate) type HubPiece = Piece<HubItem, ToHub>;
-
 /// What the homes of a session know of it.
 #[derive(Debug)]
 pub struct Found {
@@ -74,11 +66,11 @@ pub enum HubDone {
 
 /// The mesh thread's mailbox.
 #[derive(Clone)]
-pub struct HubMailbox(Mailbox<HubItem, HubDone, ToHub>, Arc<OnceLock<Inbox>>, Arc<Lingering>);
+pub struct HubMailbox(Mailbox<HubItem, HubDone>, Arc<OnceLock<Inbox>>, Arc<Lingering>);
 
 impl Default for HubMailbox {
     fn default() -> Self {
-        Self(Mailbox::with_room(HUB_MAIL_MAX), Arc::default(), Arc::default())
+        Self(Mailbox::new(HUB_MAIL_MAX), Arc::default(), Arc::default())
     }
 }
 
@@ -144,8 +136,8 @@ impl HubMailbox {
         self.0.put(HubItem::Stop);
     }
 
-    pub(crate) fn send(&self, mail: ToHub) {
-        self.0.send(mail);
+    pub(crate) fn send(&self, mail: HubMail) {
+        self.0.put(HubItem::Mail(mail));
     }
 
     /// Has the hub answer a question.
@@ -154,12 +146,8 @@ impl HubMailbox {
         ask: impl FnOnce(&Hub) -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (answer, answered) = oneshot::channel();
-        self.send(ToHub::Inspect(Box::new(move |hub| drop(answer.send(ask(hub))))));
+        self.send(HubMail::Inspect(Box::new(move |hub| drop(answer.send(ask(hub))))));
         answered
-    }
-
-    pub(crate) fn put_pieces(&self, mail: &mut VecDeque<HubPiece>) {
-        self.0.put_pieces(mail);
     }
 
     pub(crate) fn pass_admin(&self, from: &NodeId, frame: Bytes) {
@@ -173,10 +161,10 @@ impl HubMailbox {
     pub(crate) fn take(
         &self,
         cx: &mut Context<'_>,
-        mail: &mut VecDeque<HubPiece>,
+        mail: &mut VecDeque<HubItem>,
         done: &mut VecDeque<HubDone>,
     ) {
-        self.0.take_pieces(cx, mail, done);
+        self.0.take(cx, mail, done);
     }
 }
 

@@ -7,8 +7,8 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use verge_broker_core::memory::Memory;
 use verge_broker_core::shared::NodeShared;
+use verge_broker_types::memory::Memory;
 use verge_runtime::clock::instant;
 use verge_runtime::idle::Pace;
 use verge_runtime::thread::with_timers;

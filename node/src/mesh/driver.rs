@@ -19,12 +19,11 @@ use arc_swap::ArcSwap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Sleep;
 use verge_broker_core::hub::Hub;
-use verge_broker_core::internal::HubAction;
 use verge_broker_core::shard::api::Ticket;
 use verge_broker_core::shared::NodeShared;
-use verge_mesh::{LinkEvent, LinkKind, LinkLoop, LinkStats, Links, Wanted};
-use verge_mesh_proto::Addresses;
+use verge_mesh::{LinkEvent, LinkLoop, LinkStats, Links, Wanted};
 use verge_mesh_proto::membership::TWINS;
+use verge_mesh_proto::{Addresses, LinkKind};
 use verge_model::{ClientKey, Millis, NodeId, NodeKey, Now, Role};
 use verge_runtime::clock::Clock;
 use verge_service::mesh::leaves;
@@ -38,8 +37,7 @@ use super::silence::SilenceWatch;
 use super::slack::Slack;
 use super::to_shards::ToShards;
 use super::view::{MeshView, Seen};
-use crate::mailbox::Piece;
-use crate::mailbox::hub::{Found, HubDone, HubItem, HubPiece};
+use crate::mailbox::hub::{Found, HubDone, HubItem};
 use crate::mailbox::shard::Mailboxes;
 use crate::uplink::{RowsRead, Uplink};
 
@@ -104,7 +102,7 @@ pub(super) struct Driver {
     view_rests_until: Millis,
     /// When retained messages are looked after.
     tidy_due: Millis,
-    mail: VecDeque<HubPiece>,
+    mail: VecDeque<HubItem>,
     done: VecDeque<HubDone>,
     /// Since when there was work whenever it was looked for.
     busy_since: Option<Millis>,
@@ -154,7 +152,6 @@ impl Driver {
             view,
             sinks,
         } = parts;
-        mailboxes.relay_through(&shared);
         let (links, events) = links.unzip();
         for member in hub.core().members() {
             if member.info.is_some_and(|info| info.role == Role::Cloud) {
@@ -338,8 +335,7 @@ impl Driver {
         }
         for count in 1.. {
             match self.mail.pop_front() {
-                Some(Piece::Own(mail)) => self.hub.receive(mail, now),
-                Some(Piece::Released(item)) => self.take_item(item, now),
+                Some(item) => self.take_item(item, now),
                 // What a burst needed is not kept.
                 None => return self.mail = VecDeque::new(),
             }
@@ -409,15 +405,8 @@ impl Driver {
         loop {
             self.hub.end_turn(now);
             let mut again = false;
-            while let Some(action) = self.hub.poll_action() {
-                match action {
-                    HubAction::Released(output) => again |= self.act(output, now),
-                    HubAction::Mail(to, mail) => self.to_shards.send(to, mail),
-                    HubAction::Webhooks(from, body) => (self.sinks.webhooks)(from, &body),
-                    HubAction::IndirectLink { peer, is_up } => {
-                        self.follow_indirect(peer, is_up, now)
-                    }
-                }
+            while let Some(output) = self.hub.poll_output() {
+                again |= self.act(output, now);
             }
             again |= self.drive_uplink(now);
             if !again {

@@ -26,15 +26,13 @@ use std::thread::{Builder, JoinHandle};
 use arc_swap::ArcSwap;
 use verge_broker_core::hub::Hub;
 use verge_broker_core::shared::NodeShared;
-use verge_config::internal::AddedUplink;
 use verge_config::sections::{MeshSection, UplinkSection};
 use verge_mesh::{BindError, Links, LinksConfig};
 use verge_mesh_proto::settings::Setting;
-use verge_model::internal::personal::CopyEvent;
+use verge_model::personal::CopyEvent;
 use verge_runtime::clock::Clock;
 use verge_runtime::thread::on_this_thread;
 use verge_service::mesh::names::NameWatch;
-pub use verge_service::mesh::{links, names};
 use verge_storage::{Store, StoreError};
 use verge_storage_rocksdb::WriterHandle;
 
@@ -104,41 +102,12 @@ pub enum MeshError {
 ///
 /// # Errors
 /// The address is taken, or the system gives no thread.
-pub fn spawn(setup: MeshSetup) -> Result<(JoinHandle<()>, Option<Links>), MeshError> {
-    spawn_resolving(setup, None)
-}
-
-/// As [`spawn`], and the thread follows the host names in `names`.
-///
-/// # Errors
-/// As [`spawn`].
-pub fn spawn_resolving(
-    setup: MeshSetup,
-    names: Option<MeshSection>,
-) -> Result<(JoinHandle<()>, Option<Links>), MeshError> {
-    spawn_with_settings(setup, names, Box::new(|_| ()))
-}
-
-/// As [`spawn_resolving`], and the thread gives changed settings to `settings`.
-///
-/// # Errors
-/// As [`spawn`].
-pub fn spawn_with_settings(
-    setup: MeshSetup,
-    names: Option<MeshSection>,
-    settings: SettingsSink,
-) -> Result<(JoinHandle<()>, Option<Links>), MeshError> {
-    let sinks = Sinks { settings, copies: Box::new(drop), webhooks: Box::new(|_, _| ()) };
-    spawn_with_sinks(setup, names, sinks, &AddedUplink::default())
-}
-
-pub(crate) fn spawn_with_sinks(
+pub(crate) fn spawn(
     setup: MeshSetup,
     names: Option<MeshSection>,
     sinks: Sinks,
-    uplink: &AddedUplink,
 ) -> Result<(JoinHandle<()>, Option<Links>), MeshError> {
-    let keep_sent = uplink.keep_sent.0.0;
+    let keep_sent = setup.uplink.keep_sent.0.0;
     let (started, start) = sync_channel(1);
     let thread = Builder::new().name("mesh".into()).spawn(move || {
         let _alarm = setup.alarm.clone();

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use serde::Serialize;
 use utoipa::ToSchema;
-use verge_mesh::{LaneInfo, LinkInfo, LinkKind};
-use verge_mesh_proto::{Lane, PeerSnapshot};
+use verge_mesh::{LaneInfo, LinkInfo};
+use verge_mesh_proto::{Lane, LinkKind, PeerSnapshot};
 use verge_model::{Now, UnixMillis};
 use verge_runtime::clock::rfc3339;
 

@@ -4,12 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use verge_broker_core::internal::ToShard;
-use verge_broker_core::shard::api::{Mail, ShardIndex};
+use verge_broker_core::mail::Mail;
+use verge_broker_types::ids::ShardIndex;
 use verge_model::Millis;
 
-use crate::mailbox::Piece;
-use crate::mailbox::shard::{ShardMail, ShardMailbox, ShardPiece};
+use crate::mailbox::shard::ShardMailbox;
 
 /// Mail that found no room, above which no more is made: only datagrams are taken from links, so that peers wait,
 /// and know that this node lives.
@@ -28,7 +27,7 @@ pub(super) struct ToShards {
 }
 
 struct Waiting {
-    mail: VecDeque<ShardPiece>,
+    mail: VecDeque<Mail>,
     /// When the shard last took mail, or had none waiting.
     taken: Millis,
 }
@@ -55,18 +54,14 @@ impl ToShards {
     }
 
     pub(super) fn push(&mut self, to: ShardIndex, mail: Mail) {
-        self.waiting[usize::from(to.0)].mail.push_back(Piece::Released(ShardMail(mail)));
-    }
-
-    pub(super) fn send(&mut self, to: ShardIndex, mail: ToShard) {
-        self.waiting[usize::from(to.0)].mail.push_back(Piece::Own(mail));
+        self.waiting[usize::from(to.0)].mail.push_back(mail);
     }
 
     /// Puts into the mailboxes what they have room for.
     pub(super) fn flush(&mut self, now: Millis) {
         for (mailbox, Waiting { mail, taken }) in self.mailboxes.iter().zip(&mut self.waiting) {
             let before = mail.len();
-            mailbox.put_pieces(mail);
+            mailbox.put_all(mail);
             if mail.len() < before.max(1) {
                 *taken = now;
             }

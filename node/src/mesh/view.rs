@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use verge_broker_core::counters::Metric;
 use verge_broker_core::hub::BuddyView;
+use verge_broker_types::report::Metric;
 use verge_mesh::{LinkInfo, LinkStats};
 use verge_mesh_proto::regions::{BEYOND, region_key};
 use verge_mesh_proto::{

@@ -10,9 +10,8 @@ use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UdpSocket, UnixStream};
 use tokio::time::{Instant, sleep, sleep_until};
-use verge_config::internal::Configuration;
-use verge_model::internal::{PUBLISHER_PROPERTY, RADIO_PROPERTY};
-use verge_model::wire::POSITION;
+use verge_config::Config;
+use verge_model::wire::{POSITION, PUBLISHER_PROPERTY, RADIO_PROPERTY};
 use verge_model::{ClientKey, LatLon, Millis, Now};
 use verge_mqtt_proto::{
     Connect, ConnectProperties, DecodeLimits, Packet, PacketId, ProtocolVersion, Publish,
@@ -79,13 +78,12 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(
-        config: &Configuration,
+        config: &Config,
         index: usize,
         socket: Option<std::net::UdpSocket>,
         counts: Arc<[Counts]>,
     ) -> io::Result<Self> {
-        let (section, position) =
-            (&config.added.radios[index], config.node.position.map(|it| it.0));
+        let (section, position) = (&config.radios[index], config.node.position.map(|it| it.0));
         let client_id = section.client_id();
         let principal = format!("{client_id}@{}", config.node.id).into();
         Ok(Self {

@@ -23,7 +23,7 @@ use std::thread::{Builder, JoinHandle};
 
 use socket2::SockRef;
 use tokio::sync::watch;
-use verge_config::internal::Configuration;
+use verge_config::Config;
 
 use self::client::Client;
 pub(crate) use self::counts::Counts;
@@ -48,8 +48,8 @@ pub(crate) struct Radios {
 }
 
 impl Radios {
-    pub(crate) fn bind(config: &Configuration) -> Result<Self, BindError> {
-        let radios = &config.added.radios;
+    pub(crate) fn bind(config: &Config) -> Result<Self, BindError> {
+        let radios = &config.radios;
         let sockets = radios.iter().enumerate().map(|(index, radio)| {
             let bound =
                 |address| bind(address).map_err(|cause| BindError { index, address, cause });
@@ -67,7 +67,7 @@ impl Radios {
     /// Starts their thread, if there are any.
     pub(crate) fn spawn(
         self,
-        config: &Configuration,
+        config: &Config,
         listener: InnerListener,
         alarm: Alarm,
         mut stop: watch::Receiver<bool>,

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use verge_broker_core::meter::Bucket;
-use verge_config::internal::{RadioSection, RadioTopic, TopicPart};
+use verge_config::radios::{RadioSection, RadioTopic, TopicPart};
 use verge_model::{LatLon, Millis, Now};
 use verge_v2x::Header;
 use verge_v2x::tile::geohash;

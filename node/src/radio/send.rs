@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use verge_config::internal::{SendFormat, SendSection, TxMode};
+use verge_config::radios::{SendFormat, SendSection, TxMode};
 use verge_model::Millis;
 
 use super::counts::Sent;

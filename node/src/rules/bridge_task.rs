@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use verge_broker_core::mail::Mail;
 use verge_broker_core::rules::{Custody, Ingress};
-use verge_broker_core::shard::api::Mail;
 use verge_broker_core::shared::NodeShared;
-use verge_model::internal::RULE_PRINCIPAL;
+use verge_model::principal::RULE_PRINCIPAL;
 use verge_mqtt_proto::TopicName;
 use verge_rules::Rule;
 use verge_rules::delivery::Reading;
@@ -22,7 +22,7 @@ use verge_storage::{Batch, Family, Op};
 
 use super::backlog::Outbox;
 use super::reader::{POLL_EVERY, Reader};
-use crate::mailbox::shard::{ShardMail, ShardMailbox};
+use crate::mailbox::shard::ShardMailbox;
 
 /// The connection is not read while so many messages, or bytes, wait for this node's custody.
 const ARRIVING_MAX: (usize, usize) = (1_024, 8 << 20);
@@ -171,7 +171,7 @@ impl NodeBridge {
                             .unwrap_or_else(|cause| stream.note_failure(cause));
                     }
                     Report::Subscribed => {}
-                    Report::Working | _ => stream.note_success(),
+                    Report::Working => stream.note_success(),
                 }
             }
         }
@@ -187,7 +187,7 @@ impl NodeBridge {
                 self.received.fetch_add(1, Ordering::Relaxed);
                 let (publication, properties) = *message;
                 let ingress = Ingress { source, publication, properties, custody };
-                shard.put(ShardMail(Mail::Ingress(Box::new(ingress))));
+                shard.put(Mail::Ingress(Box::new(ingress)));
             }
             Incoming::Skipped(cause) => {
                 let skipped = self.skipped.fetch_add(1, Ordering::Relaxed) + 1;

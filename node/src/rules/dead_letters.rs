@@ -6,10 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use verge_rules::Destination;
-use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
 use verge_storage::record::{OutboxRecord, Record as _};
-use verge_storage::{Batch, Family, KeyRange, LogKey, Op, Store, StoreError};
+use verge_storage::{Batch, Family, KeyRange, LogKey, Op, Store, StoreError, meta};
 
 /// The start of the key of a row in `meta`. The destination, a slash and the row's number follow. Its value is
 /// the length of the reason, the reason, and the row of the outbox.

@@ -31,18 +31,17 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use verge_broker_core::mail::Mail;
 use verge_broker_core::rules::Engine;
-use verge_broker_core::shard::api::Mail;
 use verge_broker_core::shared::NodeShared;
-pub use verge_config::catalog::Catalog;
-use verge_config::internal::Configuration;
+use verge_config::Config;
+use verge_config::catalog::Catalog;
 use verge_connect::web::blocking;
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::uplink::SINK_PREFIX;
 use verge_rules::{Closing, Destination, Rule, RuleSet, RuleSpec};
 use verge_runtime::clock::{instant, wall};
 use verge_runtime::supervise::supervise;
-pub use verge_service::bridge;
 use verge_service::bridge::Bridge;
 use verge_storage::Batch;
 
@@ -51,7 +50,7 @@ use self::bridge_task::NodeBridge;
 use self::dead_letters::DeadLetters;
 use self::reader::Reader;
 use self::webhook::Webhook;
-use crate::mailbox::shard::{ShardMail, ShardMailbox};
+use crate::mailbox::shard::ShardMailbox;
 
 /// The start of the key of a replicated rule. Its id follows.
 pub const SETTING_PREFIX: &str = "rule/";
@@ -102,19 +101,17 @@ impl Rules {
     /// # Errors
     /// One line that names the key and the cause.
     pub(crate) fn open(
-        config: &Configuration,
+        config: &Config,
         shared: Arc<NodeShared>,
         stored: &[Setting],
         mesh: Option<u64>,
     ) -> Result<Self, String> {
         let webhooks = config.webhooks.iter().enumerate().map(|(index, section)| {
-            Webhook::new(&format!("webhooks[{index}]"), section, config.added.webhook(index))
-                .map(Arc::new)
+            Webhook::new(&format!("webhooks[{index}]"), section).map(Arc::new)
         });
         let bridges = config.bridges.iter().enumerate().map(|(index, section)| {
             let bridge =
-                Bridge::new(&format!("bridges[{index}]"), section, config.node.id.as_str())?
-                    .with_fallbacks(&config.added.bridge(index));
+                Bridge::new(&format!("bridges[{index}]"), section, config.node.id.as_str())?;
             let bridge = match mesh {
                 Some(mesh) => bridge.in_mesh(section, mesh),
                 None => bridge,
@@ -424,6 +421,6 @@ async fn close_windows(mut rules: watch::Receiver<RuleSet>, shard: ShardMailbox)
             () = tokio::time::sleep(left), if end.is_some() => {}
             changed = rules.changed() => if changed.is_err() { return },
         }
-        shard.put(ShardMail(Mail::CloseWindows(Closing::Due)));
+        shard.put(Mail::CloseWindows(Closing::Due));
     }
 }

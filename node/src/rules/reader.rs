@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
-use verge_broker_core::rules::RowSource;
-use verge_broker_core::spans::TraceParent;
 use verge_broker_types::row_marks::RowMarks;
+use verge_broker_types::rules::RowSource;
+use verge_broker_types::spans::TraceParent;
 use verge_connect::web::blocking;
 use verge_model::UnixMillis;
 use verge_rules::delivery::{Reading, pause_after};

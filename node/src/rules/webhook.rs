@@ -10,10 +10,9 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use ureq::Agent;
 use ureq::http::{Method, Request};
-use verge_broker_core::internal::ToHub;
-use verge_broker_core::spans::TRACEPARENT;
+use verge_broker_core::mail::HubMail;
+use verge_broker_types::spans::TRACEPARENT;
 use verge_config::dataflow::{WebhookMethod, WebhookSection};
-use verge_config::internal::AddedWebhook;
 use verge_connect::web;
 use verge_model::{Millis, NodeKey};
 use verge_rules::delivery::{Lanes, Outcome, Reading};
@@ -57,11 +56,7 @@ pub(super) struct Webhook {
 }
 
 impl Webhook {
-    pub(super) fn new(
-        key: &str,
-        section: &WebhookSection,
-        added: AddedWebhook,
-    ) -> Result<Self, String> {
+    pub(super) fn new(key: &str, section: &WebhookSection) -> Result<Self, String> {
         let (inbox, frames) = mpsc::channel(FRAMES_MAX);
         let secret =
             Secret::load(key, section.secret_file.as_deref(), section.secret_env.as_deref())?;
@@ -89,7 +84,7 @@ impl Webhook {
             headers,
             body: template(&section.body, str::to_owned)?,
             order_key: Template::parse(&section.order_key)?,
-            order_field: added.order_field,
+            order_field: section.order_field.clone(),
             parallel: section.parallel,
             hub: OnceLock::new(),
             inbox,
@@ -201,7 +196,10 @@ impl Webhook {
     fn send_frames(&self, order: &mut Order, stream: &Reader) {
         for (to, frame) in order.frames.drain(..) {
             let frame = postcard::to_stdvec(&frame).expect("numbers can be encoded");
-            self.hub.get().into_iter().for_each(|hub| hub.send(ToHub::Webhooks(to, frame.clone())));
+            self.hub
+                .get()
+                .into_iter()
+                .for_each(|hub| hub.send(HubMail::Webhooks(to, frame.clone())));
         }
         if order.given_up > 0 {
             stream.note_order_given_up(std::mem::take(&mut order.given_up));

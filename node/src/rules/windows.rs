@@ -6,9 +6,8 @@ use verge_broker_core::rules::Engine;
 use verge_broker_core::rules::stored::store_windows;
 use verge_rules::{Closing, Rule, RuleSpec, statement_in};
 use verge_runtime::clock::wall;
-use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
-use verge_storage::{Batch, Family, KeyRange, Op, Store, StoreError};
+use verge_storage::{Batch, Family, KeyRange, Op, Store, StoreError, meta};
 
 use super::Rules;
 

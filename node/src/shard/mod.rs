@@ -41,7 +41,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use verge_broker_core::shard::Shard;
-use verge_broker_core::shard::api::ShardIndex;
+use verge_broker_types::ids::ShardIndex;
 use verge_runtime::clock::Clock;
 use verge_runtime::thread::on_this_thread;
 use verge_storage_rocksdb::WriterHandle;
@@ -53,7 +53,7 @@ use crate::access::users::PasswordThreads;
 use crate::alarm::Alarm;
 use crate::listener::{self, Arrival, Opening};
 pub use crate::mailbox;
-pub use crate::mailbox::shard::{Completion, Mailboxes, ShardMail, ShardMailbox};
+pub use crate::mailbox::shard::{Completion, Mailboxes, ShardMailbox};
 use crate::packet_trace::PacketTraces;
 
 /// Connections on their way to one shard; accepting waits beyond it.

@@ -4,11 +4,13 @@ use std::io;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::Builder;
 
-use verge_broker_core::shard::api::{Mail, QUEUE_READS_MAX, QueueRead, ShardIndex};
+use verge_broker_core::mail::Mail;
+use verge_broker_core::shard::api::{QUEUE_READS_MAX, QueueRead};
+use verge_broker_types::ids::ShardIndex;
 use verge_storage_rocksdb::Courtesy;
 
 use crate::alarm::Alarm;
-use crate::mailbox::shard::{ShardMail, ShardMailbox};
+use crate::mailbox::shard::ShardMailbox;
 
 /// The thread. It ends with this handle.
 pub(super) struct Reader {
@@ -29,7 +31,7 @@ impl Reader {
             let mut courtesy = Courtesy::default();
             for page in wanted {
                 let page = page.perform_with(|| courtesy.offer());
-                mailbox.put(ShardMail(Mail::QueueRead(page)));
+                mailbox.put(Mail::QueueRead(page));
                 courtesy.offer();
             }
         })?;

@@ -32,9 +32,10 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 use verge_access::password::{PasswordCheck, PasswordVerdict};
-use verge_broker_core::internal::{LeaseMail, OutputLimits, ShardAction, ToHub, ToShard};
+use verge_broker_core::mail::{LeaseMail, Mail, OutputLimits};
 use verge_broker_core::shard::Shard;
-use verge_broker_core::shard::api::{ConnId, Mail, Output, ShardIndex, Ticket};
+use verge_broker_core::shard::api::{ConnId, Output, Ticket};
+use verge_broker_types::ids::ShardIndex;
 use verge_model::{Millis, Now};
 use verge_runtime::clock::Clock;
 use verge_storage::{Batch, Promise};
@@ -61,9 +62,8 @@ use crate::access::Access;
 use crate::access::users::PasswordThreads;
 use crate::listener::transport::Transport;
 use crate::listener::{self, Arrival};
-use crate::mailbox::Piece;
-use crate::mailbox::hub::HubPiece;
-use crate::mailbox::shard::{Completion, Mailboxes, ShardMail, ShardPiece};
+use crate::mailbox::hub::HubItem;
+use crate::mailbox::shard::{Completion, Mailboxes};
 
 /// Rounds of one turn: what outputs cause is done in the same turn, within reason.
 const ROUNDS_MAX: usize = 16;
@@ -124,12 +124,12 @@ pub(super) struct Driver {
     pub(super) courtesy: Courtesy,
     /// A turn follows what is done now, so that nobody needs to ask for one.
     turn_is_next: bool,
-    mail: VecDeque<ShardPiece>,
+    mail: VecDeque<Mail>,
     completions: VecDeque<Completion>,
-    own_mail: VecDeque<ToShard>,
+    own_mail: VecDeque<Mail>,
     /// Mail of this turn, and what found no room, by shard.
-    mail_out: Vec<VecDeque<ShardPiece>>,
-    hub_out: VecDeque<HubPiece>,
+    mail_out: Vec<VecDeque<Mail>>,
+    hub_out: VecDeque<HubItem>,
     pub(super) gathering: Gathering,
     /// A commit the writer refused. Outputs after it wait, since mail must not overtake it.
     pub(super) refused: Option<(Ticket, Batch, Promise)>,
@@ -375,43 +375,27 @@ impl Driver {
 
     fn take_mail(&mut self, cx: &mut Context<'_>, now: Now) {
         let mailbox = &self.mailboxes.shards[usize::from(self.index.0)];
-        mailbox.take_pieces(cx, &mut self.mail, &mut self.completions);
+        mailbox.take(cx, &mut self.mail, &mut self.completions);
         for mail in self.own_mail.drain(..) {
-            self.core.receive(mail, now);
+            self.core.handle_mail(mail, now);
         }
         // The ledger must not show as completed what has not even been given to the writer.
-        if self
-            .mail
-            .iter()
-            .any(|piece| matches!(piece, Piece::Released(ShardMail(Mail::Query(..)))))
-        {
-            // An embedding program sends a query after it has set limits.
-            if let Some((one, total)) = self.core.reloaded_outputs() {
-                self.outputs = Outputs { one, total };
-            }
+        if self.mail.iter().any(|mail| matches!(mail, Mail::Query(..))) {
             self.writer.release_all();
         }
-        for piece in self.mail.drain(..) {
-            let mail = match piece {
-                Piece::Released(ShardMail(mail)) => mail,
-                Piece::Own(mail) => {
-                    if let ToShard::Configure(_, OutputLimits { one, total }) = mail {
-                        self.outputs = Outputs { one, total };
-                    } else if let ToShard::Lease(client, LeaseMail::Probe(is_on)) = &mail
-                        && let Some(id) = self.core.connection_of(client)
-                        && let Some(connection) = self.connections.get_mut(id)
-                        && let Err(error) = super::probe::set(&mut connection.transport, *is_on)
-                    {
-                        tracing::debug!(%error, "cannot probe a connection");
-                    }
-                    self.core.receive(mail, now);
-                    continue;
-                }
-            };
-            if matches!(mail, Mail::Shutdown) {
+        for mail in self.mail.drain(..) {
+            if let Mail::Shutdown = mail {
                 self.stopping = true;
                 self.arrivals.close();
                 self.connections.hurry();
+            } else if let Mail::Configure(_, OutputLimits { one, total }) = mail {
+                self.outputs = Outputs { one, total };
+            } else if let Mail::Lease(client, LeaseMail::Probe(is_on)) = &mail
+                && let Some(id) = self.core.connection_of(client)
+                && let Some(connection) = self.connections.get_mut(id)
+                && let Err(error) = super::probe::set(&mut connection.transport, *is_on)
+            {
+                tracing::debug!(%error, "cannot probe a connection");
             }
             let span = if let Mail::Handover { from, .. } = &mail {
                 tracing::debug_span!("handover", %from)
@@ -497,31 +481,18 @@ impl Driver {
             self.submit(ticket, batch, promise);
         }
         while self.refused.is_none()
-            && let Some(action) = self.core.poll_action()
+            && let Some(output) = self.core.poll_output()
         {
-            let output = match action {
-                ShardAction::Released(output) => output,
-                ShardAction::Mail(to, mail) => {
-                    self.mail_out[usize::from(to.0)].push_back(Piece::Own(mail));
-                    continue;
-                }
-                ShardAction::Hub(mail) => {
-                    self.hub_out.push_back(Piece::Own(mail));
-                    continue;
-                }
-            };
             match output {
                 Output::Commit { ticket, batch, promise } => {
                     self.under_way.begin(&batch);
                     self.submit(ticket, batch, promise);
                 }
-                Output::Mail { to, mail } if to == self.index => {
-                    self.own_mail.push_back(ToShard::Released(mail))
-                }
+                Output::Mail { to, mail } if to == self.index => self.own_mail.push_back(mail),
                 Output::Mail { to, mail } => {
-                    self.mail_out[usize::from(to.0)].push_back(Piece::Released(ShardMail(mail)));
+                    self.mail_out[usize::from(to.0)].push_back(mail);
                 }
-                Output::Hub(mail) => self.hub_out.push_back(Piece::Own(ToHub::Released(mail))),
+                Output::Hub(mail) => self.hub_out.push_back(HubItem::Mail(mail)),
                 Output::Storing(conn) => self.put_behind_writer(conn),
                 Output::Feed(conn) => self.unfed.push_back(conn),
                 Output::HearOut { conn, client } => {
@@ -554,7 +525,7 @@ impl Driver {
     fn check_password(&self, conn: ConnId, check: PasswordCheck) {
         let mailbox = self.mailboxes.shards[usize::from(self.index.0)].clone();
         let answer = move |verdict| {
-            mailbox.put(ShardMail(Mail::PasswordChecked { conn, verdict }));
+            mailbox.put(Mail::PasswordChecked { conn, verdict });
         };
         match &self.passwords {
             Some(threads) => threads.check(check, answer),
@@ -564,9 +535,9 @@ impl Driver {
 
     fn send_mail(&mut self) {
         for (mailbox, mail) in self.mailboxes.shards.iter().zip(&mut self.mail_out) {
-            mailbox.put_pieces(mail);
+            mailbox.put_all(mail);
         }
-        self.mailboxes.hub.put_pieces(&mut self.hub_out);
+        self.mailboxes.hub.put_all(&mut self.hub_out);
     }
 
     /// When the turn is due if nothing happens before.

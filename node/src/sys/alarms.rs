@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use verge_broker_core::shard::api::Mail;
+use verge_broker_core::mail::Mail;
 use verge_model::UnixMillis;
 use verge_rules::{Event, Map, Value};
 

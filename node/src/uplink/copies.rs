@@ -8,8 +8,8 @@ use std::ops::{Range, RangeInclusive};
 use bytes::Bytes;
 use verge_mesh_proto::uplink::decode_rows;
 use verge_model::{Millis, Now, UnixMillis};
-use verge_storage::internal::sent_rows::{Limits, SentRows};
 use verge_storage::record::Record as _;
+use verge_storage::sent_rows::{Limits, SentRows};
 use verge_storage::{Batch, Store, StoreError};
 
 #[derive(Default)]

@@ -24,9 +24,9 @@ use verge_mesh_proto::uplink::{
     DEFAULT_STREAM_NAME, EncodedRows, Frame, SINK_PREFIX, SenderOutput, StreamConfig, StreamKey,
 };
 use verge_model::{Millis, NodeKey, Now};
-use verge_storage::internal::sent_rows::{Limits, SentRows};
 use verge_storage::outbox_runs::Runs;
 use verge_storage::record::{OutboxRecord, Record as _};
+use verge_storage::sent_rows::{Limits, SentRows};
 use verge_storage::{Batch, LogKey, Store, StoreError};
 
 use self::copies::Copies;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use verge_broker_types::row_marks::{Corrections, RowMarks};
 use verge_mesh_proto::uplink::{ENCODING_ZSTD_ROWS, EncodedRows, encode_rows};
 use verge_model::client_id_of;
-use verge_storage::internal::sent_rows::SentRows;
 use verge_storage::record::{OutboxRecord, Record as _};
+use verge_storage::sent_rows::SentRows;
 use verge_storage::{LogKey, Store, StoreError};
 
 /// zstd's level: above it, time grows faster than the batch shrinks.
@@ -96,8 +96,8 @@ impl Strip {
 mod tests {
     use verge_mesh_proto::uplink::decode_rows;
     use verge_model::{MessageId, NodeKey, UnixMillis};
-    use verge_storage::internal::sent_rows::Limits;
     use verge_storage::memory::Crash;
+    use verge_storage::sent_rows::Limits;
     use verge_storage::{Batch, MemoryStore};
 
     use super::*;

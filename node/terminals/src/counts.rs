@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What became of a frame. One that is refused has, and one that is abandoned may have, also been decoded or undecoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FrameResult {
     /// It was understood.
     Decoded,
@@ -22,7 +21,6 @@ pub enum FrameResult {
 
 /// What became of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CommandResult {
     /// The terminal has answered it, or it needs no answer.
     Completed,

@@ -2,7 +2,6 @@
 
 /// Why a connection ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum End {
     /// It did not begin with a login that names a terminal.
     NoLogin,

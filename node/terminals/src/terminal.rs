@@ -45,7 +45,6 @@ const LIMITS: DecodeLimits =
 
 /// A terminal asks for the code with which it will log in.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Registration {
     /// Who it claims to be.
     pub identity: String,

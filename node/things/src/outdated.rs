@@ -15,7 +15,6 @@ pub(crate) const LATE: Duration = Duration::from_secs(2);
 
 /// A message that tells a thing what to do.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Order {
     /// With its mountpoint.
     pub thing: String,

@@ -21,7 +21,6 @@ const TOKEN_BYTES_MAX: usize = 1_024;
 
 /// A request by MQTT or HTTP.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Request {
     /// Names it in [`Commit::answers`](crate::Commit::answers). Nobody waits for one without.
     pub ticket: Option<u64>,
@@ -77,7 +76,6 @@ pub(crate) enum Verdict {
 
 /// The answer to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Answer {
     /// Its HTTP status.
     pub status: u16,
@@ -89,7 +87,6 @@ pub struct Answer {
 
 /// A message of the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Publication {
     /// With its mountpoint.
     pub topic: String,

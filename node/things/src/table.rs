@@ -24,9 +24,8 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use verge_model::{Millis, Now, UnixMillis};
-use verge_storage::internal::meta;
 use verge_storage::key::{KeyBuf, KeyRange};
-use verge_storage::{Batch, Family, Op, Store, StoreError};
+use verge_storage::{Batch, Family, Op, Store, StoreError, meta};
 
 use crate::Job;
 use crate::jobs::execution::{Execution, Tally};

@@ -13,7 +13,6 @@ pub(crate) const NEXT: &str = "$next";
 
 /// A topic or filter of shadows and jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Reserved<'a> {
     /// What precedes `$aws/`.
     pub mountpoint: &'a str,
@@ -24,7 +23,6 @@ pub struct Reserved<'a> {
 
 /// What a request asks for. The classic shadow has the empty name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Operation {
     /// Read a shadow.
     Get(String),

@@ -21,7 +21,6 @@ const LISTED_BYTES_MAX: usize = 400 * 1024;
 
 /// The state of a node.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Overview {
     /// Whether it keeps all documents.
     pub is_replica: bool,
@@ -49,7 +48,6 @@ pub struct Overview {
 
 /// What has happened since the start.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct Counts {
     /// By `shadow` or `jobs`, and HTTP status.
     pub requests: BTreeMap<(&'static str, u16), u64>,
@@ -59,7 +57,6 @@ pub struct Counts {
 
 /// A job, and the executions that a node has of it.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct JobState {
     /// The job.
     pub job: Arc<Job>,
@@ -70,7 +67,6 @@ pub struct JobState {
 
 /// The answer to [`Operation::Summary`](crate::Operation::Summary).
 #[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Summary {
     /// By name.
     pub shadows: Vec<ShadowRow>,
@@ -80,7 +76,6 @@ pub struct Summary {
 
 /// A shadow in a list.
 #[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ShadowRow {
     /// With its mountpoint.
     pub thing: String,
@@ -96,7 +91,6 @@ pub struct ShadowRow {
 
 /// An execution in a list.
 #[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ExecutionRow {
     /// The job's id.
     pub job: String,

@@ -9,5 +9,4 @@
 pub mod bench;
 pub mod command;
 pub mod demo;
-#[doc(hidden)]
 pub mod program;

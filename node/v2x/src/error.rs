@@ -8,7 +8,6 @@ pub(crate) type Result<T> = std::result::Result<T, DecodeError>;
 
 /// Why a payload is not read. Its text is one line.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum DecodeError {
     /// It exceeds [`PAYLOAD_BYTES_MAX`].
     #[error("a V2X message has at most {PAYLOAD_BYTES_MAX} bytes")]

@@ -2,7 +2,6 @@
 
 /// What the start of a message says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Header {
     /// The name of its type, in lower case.
     pub name: &'static str,

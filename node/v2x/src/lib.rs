@@ -22,7 +22,6 @@ mod site;
 mod summary;
 #[cfg(test)]
 mod tests;
-#[doc(hidden)]
 pub mod tile;
 #[cfg(feature = "etsi")]
 mod uper;
@@ -100,7 +99,6 @@ pub fn unframed(payload: &[u8]) -> &[u8] {
 
 /// When a payload says that it was signed, in milliseconds since 1970. Only a verdict makes that true.
 #[must_use]
-#[doc(hidden)]
 pub fn signed_at(payload: &[u8]) -> Option<u64> {
     uper::signed_at(payload)
 }

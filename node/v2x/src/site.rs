@@ -16,7 +16,6 @@ pub(crate) const ROAD_SEGMENT: u64 = 1 << 33;
 
 /// An intersection, a road segment or a road sign.
 #[derive(Debug, Clone, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Site {
     /// Messages of one type and id replace each other.
     pub id: u64,
@@ -54,7 +53,6 @@ impl Site {
 
     /// The service provider of a road sign as a certificate has it: 10 bits of country, and 14 of issuer.
     #[must_use]
-    #[doc(hidden)]
     pub fn provider(&self) -> u32 {
         ((self.id >> 48) as u32) << 14 | u32::from((self.id >> 32) as u16)
     }

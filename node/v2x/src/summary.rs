@@ -82,7 +82,6 @@ pub struct Summary {
 
 /// A message that was read.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct Decoded {
     /// Its common fields. A BSM and a PSM have the kind of a CAM, whose purpose they share.
     pub summary: Summary,

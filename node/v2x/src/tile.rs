@@ -32,7 +32,6 @@ pub struct Tile {
 #[error(
     "write geohash:FIRST-LAST or quadkey:FIRST-LAST, with levels counted from 1; LAST may be left out"
 )]
-#[non_exhaustive]
 pub struct TileError;
 
 impl FromStr for Tile {

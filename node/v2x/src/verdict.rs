@@ -8,7 +8,6 @@ pub type Verdict = Result<Signer, Unverified>;
 
 /// Why a message has no valid signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Unverified {
     /// It is no signed data of IEEE 1609.2.
     Unsigned,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use verge_broker_types::message::message_to_record;
-use verge_model::internal::RULE_PRINCIPAL;
+use verge_model::principal::RULE_PRINCIPAL;
 use verge_model::{Circle, ClientId, Point, Reach, UnixMillis};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -233,7 +233,6 @@ impl Draft {
 
 impl Warnings {
     /// `None` for a message that names nothing to be stored.
-    #[doc(hidden)]
     pub fn draft(
         &self,
         namespace: Namespace,
@@ -300,7 +299,6 @@ impl Warnings {
     }
 
     /// What [`Self::accept`] will say of a site, for a caller that has to retain it first.
-    #[doc(hidden)]
     pub fn permits(
         &self,
         draft: &Draft,
@@ -315,7 +313,6 @@ impl Warnings {
     }
 
     /// Merges a publication at this node. `None` if it is only delivered.
-    #[doc(hidden)]
     pub fn accept(
         &self,
         (draft, message, reach): (&Draft, &Message, Reach),
@@ -464,7 +461,6 @@ impl Warnings {
     }
 
     /// The area of what is stored under a key.
-    #[doc(hidden)]
     pub fn area_of(&self, key: &Key) -> Option<Circle> {
         self.table.read().record(key.id())?.current.area
     }

@@ -20,8 +20,6 @@
 //! This crate is internal: its paths can change in any release. `verge-broker-core` re-exports
 //! what is public.
 
-#![expect(missing_docs, reason = "most items are public only for the broker")]
-
 pub mod accept;
 mod claims;
 pub mod holders;
@@ -67,10 +65,8 @@ const EXPIRED_AT_ONCE: usize = 2_048;
 /// The records of a node, shared by its threads.
 #[derive(Debug, Default)]
 pub struct Warnings {
-    #[doc(hidden)]
     pub settings: Settings,
     table: RwLock<Table>,
-    #[doc(hidden)]
     pub holders: Mutex<Holders>,
     counts: [AtomicU64; Event::NAMES.len()],
     /// By how much this node's clock is ahead of the mesh's, and so of the times that stations state.
@@ -171,12 +167,10 @@ impl Change {
 }
 
 impl Warnings {
-    #[doc(hidden)]
     pub fn new(settings: Settings) -> Self {
         Self { settings, ..Self::default() }
     }
 
-    #[doc(hidden)]
     pub fn set_clock_lead(&self, lead: Duration) {
         *self.clock_lead.lock() = lead;
     }
@@ -207,7 +201,6 @@ impl Warnings {
         self.counts[event as usize].load(Ordering::Relaxed)
     }
 
-    #[doc(hidden)]
     pub fn note(&self, event: Event) {
         self.counts[event as usize].fetch_add(1, Ordering::Relaxed);
     }
@@ -222,7 +215,6 @@ impl Warnings {
     }
 
     /// Merges the record of another node. `None` if there is no room.
-    #[doc(hidden)]
     pub fn learn(&self, mut record: Record, now: UnixMillis, batch: &mut Batch) -> Option<Change> {
         let Version { rank, valid_until, authority, accepted, account, .. } = record.current;
         let mut table = self.table.write();
@@ -253,7 +245,6 @@ impl Warnings {
     }
 
     /// Compares a DENM, or a signed site, that another node has forwarded without a record.
-    #[doc(hidden)]
     pub fn compare(
         &self,
         (draft, message): (&Draft, &Message),
@@ -287,7 +278,6 @@ impl Warnings {
     }
 
     /// Retires what has expired. A step of the clock expires nothing, and a site lasts while it is retained.
-    #[doc(hidden)]
     pub fn expire(&self, host: &dyn Host, now: Now, batch: &mut Batch) {
         let renewed = |record: &Record| {
             if now.wall < host.adjust(record.until) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use verge_model::Principal;
-use verge_model::internal::RULE_PRINCIPAL;
+use verge_model::principal::RULE_PRINCIPAL;
 use verge_v2x::Signer;
 
 use super::record::{Account, Record, Subject, Version, hash};

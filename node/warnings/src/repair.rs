@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use verge_model::internal::component::Status;
+use verge_model::component::Status;
 use verge_model::{Circle, Millis, NodeKey, Now};
 use verge_storage::Batch;
 

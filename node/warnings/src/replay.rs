@@ -173,7 +173,6 @@ impl<'a> Search<'a> {
 
 impl Warnings {
     /// Two lists of due records as one, which is no longer than the table.
-    #[doc(hidden)]
     pub fn joined(&self, mut earlier: Vec<Id>, later: &[Id]) -> Vec<Id> {
         let (table, again) = (self.table.read(), BTreeSet::from_iter(later));
         earlier.retain(|id| !again.contains(id) && table.get(*id).is_some());
@@ -182,7 +181,6 @@ impl Warnings {
     }
 
     /// The current version of a record that was due. `is_stored`: the subscription has a stored queue.
-    #[doc(hidden)]
     pub fn replay(
         &self,
         id: Id,

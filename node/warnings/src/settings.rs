@@ -26,7 +26,6 @@ const TYPES: [(&str, Option<Subject>); 13] = [
 
 /// `[warnings]`, as the broker uses it.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Settings {
     /// Where a DENM raises a warning. Without any: on V2X topics whose first type level is `denm`.
     pub topics: Vec<TopicFilter>,
@@ -68,7 +67,6 @@ impl Default for Settings {
 impl Settings {
     /// Whether such a message is stored if it comes on a V2X topic. Only the first level that names
     /// a type counts, because a vehicle chooses those below its own `cam`.
-    #[doc(hidden)]
     pub fn names(&self, topic: &str, subject: Subject) -> bool {
         let filters = if subject == Subject::Warning { &self.topics } else { &self.site_topics };
         match filters.is_empty() {

@@ -12,9 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use verge_model::{Circle, Point, UnixMillis};
-use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
-use verge_storage::{Batch, Family, Op};
+use verge_storage::{Batch, Family, Op, meta};
 
 use super::index::PlaceIndex;
 use super::quota::Usage;

@@ -9,7 +9,7 @@ mod signed;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use verge_broker_types::filter::overlap;
+use verge_access::readable::filters::overlap;
 use verge_broker_types::ids::SessionNo;
 use verge_broker_types::message::RELEVANCE;
 use verge_broker_types::report::logged;
@@ -90,7 +90,6 @@ impl V2x {
 
     /// The same with `warnings.gateway_roles`.
     #[must_use]
-    #[doc(hidden)]
     pub fn with_gateway_roles(mut self, roles: Vec<String>) -> Self {
         self.warnings.settings.gateway_roles = roles;
         self
@@ -98,31 +97,26 @@ impl V2x {
 
     /// The same with the tiles of `[[topics]]`. It comes after [`Self::with_warnings`].
     #[must_use]
-    #[doc(hidden)]
     pub fn with_tiles(mut self, tiles: Vec<(TopicFilter, Tile)>) -> Self {
         self.filters.extend(tiles.iter().map(|(filter, _)| filter.clone()));
         Self { tiles, ..self }
     }
 
-    #[doc(hidden)]
     pub fn tiles(&self) -> &[(TopicFilter, Tile)] {
         &self.tiles
     }
 
     #[must_use]
-    #[doc(hidden)]
     pub fn with_radios(self, radios: Vec<Radio>) -> Self {
         Self { radios, ..self }
     }
 
     #[inline]
-    #[doc(hidden)]
     pub fn radios(&self) -> &[Radio] {
         &self.radios
     }
 
     /// The filters whose payloads are decoded.
-    #[doc(hidden)]
     pub fn decoded_topics(&self) -> &[TopicFilter] {
         &self.filters[..self.filters.len() - self.tiles.len()]
     }
@@ -157,37 +151,31 @@ impl V2x {
     }
 
     #[inline]
-    #[doc(hidden)]
     pub fn is_on(&self) -> bool {
         !self.filters.is_empty()
     }
 
     #[inline]
-    #[doc(hidden)]
     pub fn reads(&self, topic: &str) -> bool {
         self.filters.iter().any(|filter| filter.matches(topic))
     }
 
     /// Whether a filter matches any topic that is read.
-    #[doc(hidden)]
     pub fn may_read(&self, filter: &str) -> bool {
         self.filters.iter().any(|it| overlap(it.as_str(), filter))
     }
 
-    #[doc(hidden)]
     pub fn stores(&self, topic: &str, subject: Subject) -> bool {
         self.decodes(topic) && self.warnings.settings.names(topic, subject)
     }
 
     /// A session will not get a message. Returns whether it may be due a record for that.
-    #[doc(hidden)]
     pub fn note_dropped(&self, no: SessionNo, message: &Message, now: Now) -> bool {
         [Subject::Warning, Subject::Sign].iter().any(|it| self.stores(message.topic.as_str(), *it))
             && self.warnings.holders.lock().note_dropped(no, &message.payload, now)
     }
 
     /// Whether a topic or filter is one under which earlier releases forward warnings.
-    #[doc(hidden)]
     pub fn reserves(&self, topic: &str) -> bool {
         self.is_on() && topic.starts_with(legacy::PREFIX)
     }
@@ -199,7 +187,6 @@ impl V2x {
 
     /// Reads a publication on one of the topics. `None` if it is routed like any other.
     #[inline(never)]
-    #[doc(hidden)]
     pub fn read(
         &self,
         topic: &str,
@@ -243,7 +230,6 @@ impl V2x {
     }
 
     /// What a message says that was accepted earlier or elsewhere.
-    #[doc(hidden)]
     pub fn draft_of(&self, message: &Message, now: UnixMillis) -> Option<Draft> {
         let decoded = verge_v2x::decode(&message.payload, now.0).ok()?;
         self.draft((message.topic.as_str(), &message.payload), &message.publisher, &decoded, now)

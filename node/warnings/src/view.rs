@@ -13,7 +13,6 @@ use super::{Warnings, legacy};
 
 /// A warning in force.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct WarningView {
     /// The same at every node.
     pub id: u64,
@@ -43,7 +42,6 @@ pub struct WarningView {
 
 /// A MAPEM, SPATEM or IVIM in force.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct SiteView {
     /// The same at every node.
     pub id: u64,

@@ -197,8 +197,6 @@ async fn store_table(
 
 /// Why a batch cannot be read. Its node is newer, or wrong.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
-#[non_exhaustive]
 pub enum UnpackError {
     #[error("encoding {0} is not known")]
     Encoding(u8),

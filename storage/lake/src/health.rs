@@ -50,7 +50,6 @@ pub struct UpkeepCounters {
 
 /// The live files of a table after its last upkeep.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct FileCounts {
     /// All data files.
     pub all: usize,

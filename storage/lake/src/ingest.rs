@@ -4,8 +4,6 @@ use verge_mesh_proto::uplink::StreamKey;
 use verge_model::NodeId;
 use verge_storage::record::OutboxRecord;
 
-pub use self::TableWriter as Sink;
-
 /// Consecutive rows of one log, for one table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StreamRows {

@@ -17,7 +17,6 @@ pub mod lake;
 pub mod log;
 pub mod query;
 #[cfg(feature = "delta")]
-#[doc(hidden)]
 pub mod replays;
 pub mod rule_sink;
 pub mod schema;

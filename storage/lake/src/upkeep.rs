@@ -15,7 +15,6 @@
 mod bench;
 mod clean;
 mod delete;
-#[doc(hidden)]
 pub mod erase;
 mod history;
 mod letters;
@@ -34,7 +33,6 @@ use std::time::Duration;
 use deltalake::protocol::DeltaOperation;
 use futures::FutureExt;
 use tokio::sync::watch;
-use verge_config::internal::AddedLake;
 use verge_config::sections::LakeSection;
 use verge_mesh_proto::uplink::is_stream_name;
 use verge_model::UnixMillis;
@@ -72,7 +70,7 @@ pub struct Upkeep {
     tables: Arc<Tables>,
     counters: Arc<SinkCounters>,
     stop: watch::Receiver<bool>,
-    by_table: watch::Receiver<AddedLake>,
+    by_table: Vec<verge_config::dataflow::TableSection>,
     /// Nothing expires by a later time than this gives, or while it gives none.
     trusted_time: Box<dyn Fn() -> Option<UnixMillis> + Send + Sync>,
     /// When the last cleaning began, and with which settings.
@@ -91,13 +89,12 @@ impl Upkeep {
         stop: watch::Receiver<bool>,
     ) -> Self {
         let (unfinished, unreadable) = (BTreeSet::new(), BTreeSet::new());
-        let by_table = watch::channel(AddedLake::default()).1;
         let trusted_time = Box::new(|| Some(UnixMillis(u64::MAX)));
         Self {
             tables,
             counters,
             stop,
-            by_table,
+            by_table: Vec::new(),
             trusted_time,
             cleaned: None,
             unfinished,
@@ -114,18 +111,15 @@ impl Upkeep {
         Self { trusted_time: Box::new(time), ..self }
     }
 
-    /// Follows `[[lake.tables]]`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_tables(self, by_table: watch::Receiver<AddedLake>) -> Self {
-        Self { by_table, ..self }
-    }
-
     /// Runs until `stop` is true. The first round starts at once.
     pub async fn run(mut self, mut section: watch::Receiver<LakeSection>) {
         let mut stop = self.stop.clone();
         while !self.is_stopping() {
-            let settings = Settings::of(&section.borrow_and_update());
+            let lake = section.borrow_and_update().clone();
+            let settings = Settings::of(&lake);
+            if lake.tables != self.by_table {
+                (self.by_table, self.cleaned) = (lake.tables, None);
+            }
             self.round(settings, wall()).await;
             if !self.unfinished.is_empty() {
                 continue;
@@ -133,7 +127,6 @@ impl Upkeep {
             tokio::select! {
                 _ = stop.changed() => return,
                 Ok(()) = section.changed() => self.unreadable.clear(),
-                Ok(()) = self.by_table.changed() => self.cleaned = None,
                 () = self.tables.crowded() => {}
                 () = tokio::time::sleep(settings.interval) => {}
             }
@@ -229,8 +222,7 @@ impl Upkeep {
     }
 
     fn retention(&self, name: &str, settings: Settings) -> Option<Duration> {
-        let by_table = self.by_table.borrow();
-        let own = by_table.tables.iter().find(|table| table.name == name);
+        let own = self.by_table.iter().find(|table| table.name == name);
         own.map_or(settings.retention, |table| table.retention.0.0)
     }
 

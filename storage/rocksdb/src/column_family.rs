@@ -4,9 +4,8 @@ use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
     LruCacheOptions, Options,
 };
-use verge_storage::Family;
-use verge_storage::internal::meta;
 use verge_storage::key::{Key as _, QueueKey};
+use verge_storage::{Family, meta};
 
 use crate::open::Config;
 use crate::{courtesy, references};

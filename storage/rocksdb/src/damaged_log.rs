@@ -87,14 +87,12 @@ pub(crate) fn renew_if_damaged(db: &DB, config: &Config, log_id: u64) -> Result<
 
 impl RocksStore {
     /// Where damaged logs are kept, until the operator removes them.
-    #[doc(hidden)]
     #[must_use]
     pub fn damaged_logs(&self) -> Option<PathBuf> {
         Some(self.dir().join(FOLDER)).filter(|it| it.exists())
     }
 
     /// Calls `recover` with that folder once after each damage.
-    #[doc(hidden)]
     pub fn after_damage(
         &self,
         recover: impl FnOnce(&Path) -> Result<(), StoreError>,

@@ -7,9 +7,8 @@ use std::thread;
 use rocksdb::DB;
 use rocksdb::properties::{ESTIMATE_NUM_KEYS, NUM_RUNNING_COMPACTIONS, TOTAL_SST_FILES_SIZE};
 use rocksdb::statistics::Ticker;
-use verge_storage::internal::meta;
 use verge_storage::space::Measure;
-use verge_storage::{Family, Health, KeyRange, StoreError, Trouble};
+use verge_storage::{Family, Health, KeyRange, StoreError, Trouble, meta};
 
 use crate::open::family;
 use crate::standstill::COMMIT_LONG;
@@ -103,7 +102,6 @@ impl RocksStore {
     }
 
     /// Whether a write is under way or the store has trouble, so that [`Self::look_after`] must keep its period.
-    #[doc(hidden)]
     #[must_use]
     pub fn needs_watching(&self) -> bool {
         self.committing.is_locked()

@@ -228,7 +228,6 @@ impl WriterHandle {
     }
 
     /// Lets rows that nobody waits for join the next commit, behind all that was submitted without lingering.
-    #[doc(hidden)]
     pub fn defer(&self, batch: Batch) {
         let mut state = self.shared.state.lock();
         state.queue.defer(batch);
@@ -236,7 +235,6 @@ impl WriterHandle {
     }
 
     /// Has the writer commit those rows, if they still wait.
-    #[doc(hidden)]
     pub fn release_deferred(&self) {
         let mut state = self.shared.state.lock();
         state.queue.release_deferred();

@@ -19,7 +19,6 @@ use rdkafka::client::DefaultClientContext;
 use rdkafka::error::KafkaError;
 use rdkafka::metadata::Metadata;
 use verge_config::dataflow::SinkSection;
-use verge_config::internal::AddedSink;
 use verge_connect::kafka::{client_config, reach};
 use verge_rules::delivery::Faults;
 use verge_runtime::clock::{instant, wall};
@@ -56,16 +55,6 @@ struct Session {
 
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
 pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sink>, String> {
-    open_with(section, &AddedSink::default(), password)
-}
-
-/// The same with the added keys.
-#[doc(hidden)]
-pub fn open_with(
-    section: &SinkSection,
-    added: &AddedSink,
-    password: Option<&str>,
-) -> Result<Box<dyn Sink>, String> {
     let mut options = section.options.clone();
     let transactional_id =
         options.remove("transactional.id").unwrap_or(format!("verge-{}", section.name));
@@ -84,7 +73,7 @@ pub fn open_with(
         transactional_id,
         progress_topic: format!("{PROGRESS}_{}", section.name).into(),
         timeout: section.timeout.0.0,
-        layout: Layout::of(section, added).map_err(|error| format!("topic: {error}"))?,
+        layout: Layout::of(section).map_err(|error| format!("topic: {error}"))?,
         reader: Arc::default(),
         session: None,
     }))

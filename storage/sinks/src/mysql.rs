@@ -6,7 +6,6 @@ use async_trait::async_trait;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable as _;
 use verge_config::dataflow::SinkSection;
-use verge_config::internal::AddedSink;
 use verge_connect::mysql::{Connector, marker};
 use verge_rules::Value;
 
@@ -56,23 +55,13 @@ struct Mysql {
 
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
 pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sink>, String> {
-    open_with(section, &AddedSink::default(), password)
-}
-
-/// The same with the added keys.
-#[doc(hidden)]
-pub fn open_with(
-    section: &SinkSection,
-    added: &AddedSink,
-    password: Option<&str>,
-) -> Result<Box<dyn Sink>, String> {
     let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
     Ok(Box::new(Mysql {
         target: section.sql.as_deref().map(target_of).or(section.table.clone()).unwrap_or_default(),
         connector,
         table: quoted_table(section, '`'),
         columns: Columns::of(section)?,
-        upsert: Upsert::of(added),
+        upsert: Upsert::of(section),
         statement: section.sql.as_deref().map(|sql| Statement::of(sql, marker)).transpose()?,
         connection: None,
         in_transaction: false,

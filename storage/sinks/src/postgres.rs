@@ -16,7 +16,6 @@ use tokio_postgres::Client;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::Type;
 use verge_config::dataflow::SinkSection;
-use verge_config::internal::AddedSink;
 use verge_connect::postgres::{Connection, Connector, marker};
 use verge_rules::delivery::Faults;
 use verge_runtime::clock::instant;
@@ -64,20 +63,12 @@ struct Transaction {
 
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
 pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sink>, String> {
-    open_with(section, &AddedSink::default(), password)
-}
-
-/// The same with the added keys.
-#[doc(hidden)]
-pub fn open_with(
-    section: &SinkSection,
-    added: &AddedSink,
-    password: Option<&str>,
-) -> Result<Box<dyn Sink>, String> {
     let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
     let target = match &section.sql {
         Some(sql) => Target::Sql(Statement::of(sql, marker)?),
-        None => Target::Table(quoted_table(section, '"'), Columns::of(section)?, Upsert::of(added)),
+        None => {
+            Target::Table(quoted_table(section, '"'), Columns::of(section)?, Upsert::of(section))
+        }
     };
     Ok(Box::new(Postgres {
         name: format!("verge sink {}", section.name),

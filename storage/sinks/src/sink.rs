@@ -8,7 +8,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use verge_broker_types::spans::TraceParent;
 use verge_config::dataflow::SinkSection;
-use verge_config::internal::AddedSink;
 use verge_connect::sql::with_parameters;
 use verge_rules::delivery::Faults;
 use verge_rules::template::{FieldPath, Part};
@@ -66,7 +65,6 @@ pub trait Savepoints: Send {
 
 /// One output of a rule.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Row {
     /// Its log's place in the commit.
     pub log: usize,
@@ -119,7 +117,6 @@ impl Row {
     }
 
     /// Adds a field with a number.
-    #[doc(hidden)]
     pub fn add_number(&mut self, name: &str, number: u64) {
         let Ok(Value::Map(mut fields)) = self.value() else { return };
         Arc::make_mut(&mut fields).insert(name.to_owned().into(), number.into());
@@ -127,7 +124,6 @@ impl Row {
     }
 
     /// Takes a field out if the bits of its row's marks say that it was undefined.
-    #[doc(hidden)]
     pub fn remove_if_undefined(&mut self, name: &str, undefined: u64) {
         let Ok(Value::Map(mut fields)) = self.value() else { return };
         let place = fields.iter().position(|(key, it)| key == name && *it == Value::Null);
@@ -152,7 +148,6 @@ impl Row {
 
 /// A log's step from one stored row to a later one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Progress {
     /// `SINK/NODE/LOG`
     pub log: String,
@@ -172,7 +167,6 @@ impl Progress {
 
 /// Why a sink did not do what it was asked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Failure {
     /// It may work later, or after the operator has acted. The rows may or may not be stored.
     #[error("{0}")]
@@ -309,9 +303,9 @@ pub(crate) struct Upsert {
 }
 
 impl Upsert {
-    pub(crate) fn of(added: &AddedSink) -> Option<Self> {
-        let order = added.order_field.clone().filter(|_| !added.upsert.is_empty())?;
-        Some(Self { key: added.upsert.clone(), order })
+    pub(crate) fn of(section: &SinkSection) -> Option<Self> {
+        let order = section.order_field.clone().filter(|_| !section.upsert.is_empty())?;
+        Some(Self { key: section.upsert.clone(), order })
     }
 
     /// Those of a row's columns that it replaces, with the order last.

@@ -1,7 +1,7 @@
 //! Compares a store with the reference store over a long history of mixed operations.
 
 use bytes::Bytes;
-use verge_model::internal::hash::{SPLIT_MIX_STEP, avalanche};
+use verge_model::hash::{SPLIT_MIX_STEP, avalanche};
 use verge_model::{Class, NodeKey};
 
 use super::{Place, node, open};

@@ -5,7 +5,7 @@
 //! "lives/" log │ "trimmed/" log: family u8, then the log's prefix in that family
 //! ```
 //!
-//! `internal::meta` registers all other rows of the family.
+//! [`meta`](crate::meta) registers all other rows of the family.
 
 use super::{Key, KeyBuf, KeyError};
 use crate::family::Family;

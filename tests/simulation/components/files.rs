@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use verge_broker_core::internal::{FileHost, ToHub};
+use verge_broker_core::components::FileHost;
+use verge_broker_core::mail::HubMail;
 use verge_files::{CHUNK_BYTES, Digest, Files, Indexer, Manifest, MemoryDisk, Output};
 use verge_mesh_proto::Channel;
 use verge_model::{Millis, NodeKey, Now, Role, UnixMillis};
@@ -57,7 +58,7 @@ impl Host {
         while let Some(output) = core.poll_output() {
             match output {
                 Output::Send(to, frame) => {
-                    process.hub.receive(ToHub::Send(to, Channel::Files, frame), clocks)
+                    process.hub.handle_mail(HubMail::Send(to, Channel::Files, frame), clocks)
                 }
                 Output::Run(job) => {
                     job.run(&mut self.disk).into_iter().for_each(|it| core.handle_done(it, now))
@@ -68,7 +69,6 @@ impl Host {
                     self.received += u32::from(bytes.is_some());
                     self.asks_at = Some(Millis(now.0 + 1_000));
                 }
-                _ => {}
             }
         }
         let stored: u64 = self.disk.chunks.values().map(|it| it.len() as u64).sum();

@@ -13,8 +13,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use verge_mesh_proto::settings::Setting;
 use verge_mqtt_proto::{ProtocolVersion, QoS};
-use verge_storage::internal::meta;
-use verge_storage::{Batch, KeyRange, MemoryStore, Store as _};
+use verge_storage::{Batch, KeyRange, MemoryStore, Store as _, meta};
 
 use crate::client::Terms;
 use crate::family::{BLACKOUTS, BORDERS, Family, OVERLAPS};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use verge_broker_core::internal::SubscriberSettings;
+use verge_broker_core::subscribers::SubscriberSettings;
 use verge_broker_types::session_rule::{DeliveryRates, RateRule};
 
 use super::{REALMS, add_scripted};

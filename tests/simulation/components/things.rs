@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
-use verge_broker_core::internal::ToShard;
+use verge_broker_core::mail::Mail;
 use verge_broker_core::shared::NodeShared;
 use verge_broker_core::things::{ThingDriver, ThingSettings};
 use verge_mesh_proto::settings::Setting;
 use verge_model::{Now, Role, UnixMillis};
-use verge_storage::internal::meta;
+use verge_storage::meta;
 use verge_things::{Operation, Request};
 
 use super::{REALMS, add_scripted, has_text, lost_disk, setting};
@@ -50,12 +50,12 @@ impl Host {
         self.has_input.store(false, Ordering::Relaxed);
         while let Some(mail) = self.driver.as_mut().map(|it| it.step(now)) {
             for mail in &mail.shard {
-                if let ToShard::Things(step) = mail {
+                if let Mail::Things(step) = mail {
                     self.note_rejections(step);
                 }
             }
-            process.shard_in[0].extend(mail.shard.into_iter().map(ShardIn::Own));
-            mail.hub.into_iter().for_each(|mail| process.hub.receive(mail, now));
+            process.shard_in[0].extend(mail.shard.into_iter().map(ShardIn::Mail));
+            mail.hub.into_iter().for_each(|mail| process.hub.handle_mail(mail, now));
             if mail.due.is_none_or(|it| it > now.mono) {
                 break;
             }

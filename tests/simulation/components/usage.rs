@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use verge_broker_core::internal::Amount;
 use verge_broker_core::shard::api::{Answer, Query};
+use verge_broker_core::usage::Amount;
 
 use crate::world::{SECOND, World};
 

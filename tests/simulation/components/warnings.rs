@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use verge_broker_core::places::NODE_RANGE_M;
+use verge_broker_types::options::NODE_RANGE_M;
 use verge_model::{LatLon, Role};
 use verge_mqtt_proto::{ProtocolVersion, QoS};
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use verge_mesh_proto::settings::Setting;
-use verge_storage::internal::meta::WORK_QUEUES;
+use verge_storage::meta::WORK_QUEUES;
 
 use super::grants::FORBIDDEN;
 use super::{REALMS, add_scripted, has_text, lost_disk, rows};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use verge_broker_core::copies::Copying;
+use verge_broker_types::options::Copying;
 use verge_storage::key::{CopiedLog, CopyKey, Key as _, KeyRange};
 use verge_storage::{Family, MemoryStore, Store as _};
 

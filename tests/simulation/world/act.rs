@@ -1,9 +1,8 @@
 //! What a plan makes happen.
 
 use bytes::BytesMut;
-use verge_broker_core::internal::ToHub;
-use verge_mesh_proto::LinkKind;
-use verge_mesh_proto::internal::Stance;
+use verge_broker_core::mail::HubMail;
+use verge_mesh_proto::{LinkKind, Stance};
 use verge_model::Role;
 use verge_mqtt_proto::QoS;
 
@@ -207,7 +206,7 @@ impl World {
                     self.nodes[node].has_leaves = has_leaves;
                     if self.nodes[node].role == Role::Regional {
                         self.nodes[node].stance = stance;
-                        self.tell_hub(node, HubIn::Mail(ToHub::Topology(stance)));
+                        self.tell_hub(node, HubIn::Mail(HubMail::Topology(stance)));
                     }
                 }
             }

@@ -4,11 +4,10 @@
 //! that leaves before the row it speaks of is committed is a loss, whether or not a crash happens to
 //! expose it.
 
-use verge_broker_core::shard::api::HubMail;
-use verge_mesh_proto::RegistryEntry;
-use verge_mesh_proto::RouteHead;
+use verge_broker_core::mail::HubMail;
 use verge_mesh_proto::handover::{Body, HandoverFrame};
 use verge_mesh_proto::wire::{ForwardAck, Frame};
+use verge_mesh_proto::{RegistryEntry, RouteHead};
 use verge_model::NodeKey;
 use verge_storage::StoreRows as _;
 use verge_storage::record::SessionState;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use verge_broker_core::shard::api::{DrainPlan, Mail};
+use verge_broker_core::mail::Mail;
+use verge_broker_core::shard::api::DrainPlan;
 use verge_mesh_proto::Service;
 
 use super::node::{HubIn, ShardIn, addr, position};

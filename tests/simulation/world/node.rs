@@ -6,19 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use verge_broker_core::copies::Copying;
-use verge_broker_core::extension::queue::{QueuePolicy, QueueSettings};
 use verge_broker_core::hub::{Hub, HubConfig};
-use verge_broker_core::internal::{ToHub, ToShard};
+use verge_broker_core::mail::{HubMail, Mail};
 use verge_broker_core::shard::api::{
-    Admission, Answer, ConnId, Mail, Query, ShardConfig, ShardIndex, SteeringTerms, TakeoverWill,
-    Terms, Ticket,
+    Admission, Answer, ConnId, Query, ShardConfig, SteeringTerms, Terms, Ticket,
 };
 use verge_broker_core::shard::{Shard, restore};
 use verge_broker_core::shared::NodeShared;
-use verge_mesh_proto::internal::{Stance, StoredTopology};
+use verge_broker_types::ids::ShardIndex;
+use verge_broker_types::options::{Copying, TakeoverWill};
+use verge_broker_types::queue::{QueuePolicy, QueueSettings};
 use verge_mesh_proto::settings::Setting;
-use verge_mesh_proto::{Lane, LinkKind, MeshConfig, MeshCore, Restored, Service};
+use verge_mesh_proto::{
+    Lane, LinkKind, MeshConfig, MeshCore, Restored, Service, Stance, StoredTopology,
+};
 use verge_model::{ClientKey, NodeId, NodeKey, Now, Role};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::session::Held;
@@ -75,7 +76,7 @@ pub(crate) struct Node {
     pub(crate) reads_v2x: bool,
     pub(crate) enforces_grants: bool,
     pub(crate) usage_interval: Option<Duration>,
-    pub(crate) subscribers: verge_broker_core::internal::SubscriberSettings,
+    pub(crate) subscribers: verge_broker_core::subscribers::SubscriberSettings,
     /// The node that no grant confines.
     pub(crate) issuer: Option<NodeId>,
     /// Whether it speaks to nodes without a link by way of others.
@@ -152,7 +153,6 @@ pub(crate) enum ShardIn {
     Heard(ClientKey),
     /// Mail.
     Mail(Mail),
-    Own(ToShard),
     /// A commit.
     Committed(Ticket),
 }
@@ -160,7 +160,7 @@ pub(crate) enum ShardIn {
 /// What the hub's thread is woken by.
 pub(crate) enum HubIn {
     /// Mail.
-    Mail(ToHub),
+    Mail(HubMail),
     /// A link stands.
     LinkUp(NodeId, LinkKind, SocketAddr),
     /// A greeting.
@@ -235,7 +235,7 @@ impl Node {
         let mut shared = NodeShared::new(self.id.key(), identity.incarnation, rules);
         let filters =
             verge_mqtt_proto::TopicFilter::parse("+/v2x/#").into_iter().filter(|_| self.reads_v2x);
-        shared.extensions.v2x = verge_broker_core::extension::V2x::new(filters.collect(), 0);
+        shared.extensions.v2x = verge_warnings::v2x::V2x::new(filters.collect(), 0);
         let shared = shared.with_store(Arc::clone(&store) as Arc<dyn Store>);
         let shared = Arc::new(shared.with_copies(self.copying));
         let stored =

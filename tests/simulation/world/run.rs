@@ -3,10 +3,8 @@
 use bytes::Bytes;
 use rand::RngExt as _;
 use verge_broker_core::hub::HubOutput;
-use verge_broker_core::internal::{HubAction, ShardAction, ToHub};
-use verge_broker_core::shard::api::{
-    Admission, ConnId, ConnectionInfo, HubMail, Mail, Output, Ticket,
-};
+use verge_broker_core::mail::{HubMail, Mail};
+use verge_broker_core::shard::api::{Admission, ConnId, ConnectionInfo, Output, Ticket};
 use verge_mesh_proto::handover::{Body, HandoverFrame};
 use verge_mesh_proto::wire::may_be_left_out;
 use verge_model::{NodeKey, Now};
@@ -191,7 +189,6 @@ impl World {
                 }
                 ShardIn::Heard(client) => core.handle_heard(&client, now),
                 ShardIn::Mail(mail) => core.handle_mail(mail, now),
-                ShardIn::Own(mail) => core.receive(mail, now),
                 ShardIn::Committed(ticket) => {
                     process.honesty.committed(shard, ticket);
                     core.handle_commit(ticket, Ok(()), now);
@@ -211,7 +208,7 @@ impl World {
             again |= core.has_more();
             core.end_turn(now);
             let mut fed = Vec::new();
-            while let Some(output) = process.poll_shard(shard) {
+            while let Some(output) = process.shards[shard].poll_output() {
                 match output {
                     Output::Commit { ticket, batch, promise } => {
                         process.honesty.turn_ended(shard, Some((ticket, &batch)));
@@ -223,7 +220,7 @@ impl World {
                     Output::Hub(mail) => {
                         untrue.extend(process.mail_lies(&mail));
                         notes.extend(said(&mail));
-                        process.hub_in.push_back(HubIn::Mail(ToHub::Released(mail)));
+                        process.hub_in.push_back(HubIn::Mail(mail));
                     }
                     Output::Feed(conn) => fed.push(conn),
                     Output::Storing(_) => {}
@@ -383,7 +380,7 @@ impl World {
         for input in std::mem::take(&mut process.hub_in) {
             let hub = &mut process.hub;
             match input {
-                HubIn::Mail(mail) => hub.receive(mail, now),
+                HubIn::Mail(mail) => hub.handle_mail(mail, now),
                 HubIn::LinkUp(peer, kind, addr) => hub.handle_link_up(&peer, kind, addr, now),
                 HubIn::Hello(peer, kind, frame) => hub.handle_hello(&peer, kind, frame, now),
                 HubIn::DialAnswered(peer, addr) => hub.handle_dial_answered(&peer, addr, now),
@@ -408,7 +405,7 @@ impl World {
             while process.hub.poll_setting().is_some() {}
             things.iter_mut().for_each(|it| it.turn(process, now));
             process.hub.end_turn(now);
-            while let Some(output) = process.poll_hub() {
+            while let Some(output) = process.hub.poll_output() {
                 match output {
                     HubOutput::Commit { ticket, batch, promise } => {
                         process.writer.push_back((Thread::Hub, ticket, batch, promise));
@@ -427,6 +424,7 @@ impl World {
                         hub.handle_forward_rows(peer, class, from_seq, rows, next >= end, now);
                         again = true;
                     }
+                    HubOutput::IndirectLink { .. } | HubOutput::Webhooks(..) => {}
                     output @ (HubOutput::Hello { .. }
                     | HubOutput::Send { .. }
                     | HubOutput::Datagram { .. }
@@ -533,6 +531,8 @@ impl World {
             | HubOutput::Admin { .. }
             | HubOutput::Uplink { .. } => {}
             HubOutput::OutboxAppended { .. }
+            | HubOutput::IndirectLink { .. }
+            | HubOutput::Webhooks(..)
             | HubOutput::Commit { .. }
             | HubOutput::Mail { .. }
             | HubOutput::Found { .. }
@@ -565,31 +565,6 @@ impl World {
 }
 
 impl super::node::Process {
-    /// Carries a shard's internal mail, up to its next output.
-    fn poll_shard(&mut self, shard: usize) -> Option<Output> {
-        loop {
-            match self.shards[shard].poll_action()? {
-                ShardAction::Released(output) => return Some(output),
-                ShardAction::Mail(to, mail) => {
-                    self.shard_in[usize::from(to.0)].push_back(ShardIn::Own(mail))
-                }
-                ShardAction::Hub(mail) => self.hub_in.push_back(HubIn::Mail(mail)),
-            }
-        }
-    }
-
-    fn poll_hub(&mut self) -> Option<HubOutput> {
-        loop {
-            match self.hub.poll_action()? {
-                HubAction::Released(output) => return Some(output),
-                HubAction::Mail(to, mail) => {
-                    self.shard_in[usize::from(to.0)].push_back(ShardIn::Own(mail))
-                }
-                HubAction::IndirectLink { .. } | HubAction::Webhooks(..) => {}
-            }
-        }
-    }
-
     /// Offers a shard the bytes it has not consumed.
     fn feed(&mut self, shard: usize, conn: ConnId, now: Now) {
         let Some(unread) = self.unread.get_mut(&conn) else { return };
@@ -607,6 +582,7 @@ impl super::node::Process {
 }
 
 /// What a shard says to other nodes, for the log.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other mail is of no interest here")]
 fn said(mail: &HubMail) -> Option<String> {
     match mail {
         HubMail::Handover { to, frame } => {
@@ -652,12 +628,7 @@ fn said(mail: &HubMail) -> Option<String> {
         HubMail::Lookup { client, .. } => Some(format!("seeks {client}")),
         HubMail::AddRoute(filter) => Some(format!("routes {}", filter.as_str())),
         HubMail::RemoveRoute(filter) => Some(format!("unroutes {}", filter.as_str())),
-        HubMail::RouteHead { .. }
-        | HubMail::Flush { .. }
-        | HubMail::Barrier
-        | HubMail::Will(_)
-        | HubMail::Copy(_)
-        | HubMail::Transient { .. } => None,
+        _ => None,
     }
 }
 

@@ -1,11 +1,11 @@
 //! Connections of clients: how they begin, carry bytes, and end.
 
 use bytes::Bytes;
-use verge_broker_core::shard::api::{ConnId, ShardIndex};
+use verge_broker_core::shard::api::ConnId;
+use verge_broker_types::ids::ShardIndex;
 use verge_mqtt_proto::QoS;
 
-use super::{CONNACK_WAIT, Event, MS, Wire, World};
-use super::{Fading, SECOND};
+use super::{CONNACK_WAIT, Event, Fading, MS, SECOND, Wire, World};
 use crate::client::Terms;
 use crate::oracle::Takeover;
 

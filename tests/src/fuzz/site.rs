@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_broker_core::mail::Mail;
 use verge_broker_core::shard::api::{
-    Answer, ConnId, ConnectionInfo, Mail, Output, Query, ShardConfig, StreamCode, StreamEnd,
-    StreamKind, StreamNo, Terms, Ticket,
+    Answer, ConnId, ConnectionInfo, Output, Query, ShardConfig, StreamCode, StreamEnd, StreamNo,
+    Terms, Ticket,
 };
 use verge_broker_core::shard::streams::framing::{Framing, PARTIAL_BYTES_MAX};
 use verge_broker_core::shard::{Shard, restore};
 use verge_broker_core::shared::NodeShared;
 use verge_broker_core::topic_policy::TopicRules;
 use verge_model::{Millis, NodeId, Now, UnixMillis};
-use verge_mqtt_proto::{DecodeLimits, ProtocolVersion, decode};
+use verge_mqtt_proto::{DecodeLimits, ProtocolVersion, StreamKind, decode};
 use verge_storage::memory::{Crash, MemoryDisk};
 use verge_storage::{Batch, MemoryStore, Promise, Store, StoreError};
 

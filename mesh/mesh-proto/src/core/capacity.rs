@@ -10,7 +10,6 @@ use crate::settings::{FULL_MESH_SETTINGS_MAX, SETTINGS_MAX};
 
 impl MeshCore {
     /// How many settings this node may issue.
-    #[doc(hidden)]
     #[must_use]
     pub fn settings_max(&self) -> usize {
         match self.leaves.as_ref().is_some_and(|leaves| leaves.topology.has_only_leaves) {

@@ -83,7 +83,6 @@ impl Change {
 
 impl MeshCore {
     /// Whether this unit is to become a leaf if it is none, or a peer if it is one.
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn wants_change(&self) -> bool {
@@ -91,7 +90,6 @@ impl MeshCore {
     }
 
     /// What that must wait for.
-    #[doc(hidden)]
     #[must_use]
     pub fn change_obstacle(&self) -> Option<Obstacle> {
         let stored = self.leaves.as_ref()?.topology.stored;
@@ -117,14 +115,12 @@ impl MeshCore {
     }
 
     /// A server that answers, and can route for this unit.
-    #[doc(hidden)]
     #[must_use]
     pub fn detour(&self) -> Option<NodeKey> {
         self.servers().find(|server| self.answers(*server) && !self.membership.is_unaware(*server))
     }
 
     /// Asks for a barrier behind all that has been planned so far.
-    #[doc(hidden)]
     pub fn ask_barrier(&mut self) {
         self.flushes.ask_barrier();
         if let Some(leaves) = &mut self.leaves {
@@ -135,14 +131,12 @@ impl MeshCore {
     }
 
     /// Whether that has passed.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_barrier_passed(&self) -> bool {
         self.flushes.is_barrier_passed()
     }
 
     /// Whether all that was planned before the barrier has left this node.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_emptied(&self) -> bool {
         self.is_barrier_passed()
@@ -152,7 +146,6 @@ impl MeshCore {
 
     /// Whether all peers that answer know of the change, and the messages of this leaf have also left its servers.
     /// The first call tells them.
-    #[doc(hidden)]
     pub fn are_peers_ready(&mut self) -> bool {
         let peers =
             BTreeSet::from_iter(self.fx.peers(LinkKind::Fast).filter(|it| self.answers(*it)));
@@ -188,7 +181,6 @@ impl MeshCore {
     }
 
     /// Whether this new leaf is about to hear from a server which of its groups have members elsewhere.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaits_groups(&self, now: Millis) -> bool {
         let has_told = |server| {
@@ -198,7 +190,6 @@ impl MeshCore {
     }
 
     /// Whether a node is out of reach only for a change, its own or this unit's, and so will be back in a moment.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_away_for_change(&self, node: NodeKey, now: Millis) -> bool {
         let is_announced = |unit| self.leaves.iter().any(|it| it.change.is_announced(unit, now));
@@ -206,7 +197,6 @@ impl MeshCore {
     }
 
     /// Closes all links, and refuses new ones until [`Self::unseal`]. Returns the peers that had a fast link.
-    #[doc(hidden)]
     pub fn seal(&mut self, now: Now) -> Vec<NodeKey> {
         if let Some(leaves) = &mut self.leaves {
             (leaves.change.is_sealed, leaves.change.undrained) = (true, None);
@@ -220,7 +210,6 @@ impl MeshCore {
     }
 
     /// Makes this sealed unit a leaf if it is none, and a peer if it is one.
-    #[doc(hidden)]
     pub fn change(&mut self, now: Now) {
         match self.is_own_leaf() {
             true => self.become_peer(now),
@@ -230,7 +219,6 @@ impl MeshCore {
     }
 
     /// Links again.
-    #[doc(hidden)]
     pub fn unseal(&mut self, now: Now) {
         if self.leaves.as_mut().is_some_and(|it| std::mem::take(&mut it.change.is_sealed)) {
             self.membership.redial_all(now.mono, &self.fx);
@@ -238,21 +226,18 @@ impl MeshCore {
     }
 
     /// Stores the change again, after a batch has failed.
-    #[doc(hidden)]
     pub fn store_change(&mut self) {
         self.update_stored(|_| ());
         self.settle();
     }
 
     /// Whether this unit is a former leaf without the routes of its region, or a new leaf without a server.
-    #[doc(hidden)]
     #[must_use]
     pub fn lacks_routes(&self) -> bool {
         self.leaves.as_ref().is_some_and(|leaves| leaves.topology.stored.lacks_routes)
     }
 
     /// It has them now.
-    #[doc(hidden)]
     pub fn note_routes_whole(&mut self) {
         if self.lacks_routes() {
             if !self.is_own_leaf() {

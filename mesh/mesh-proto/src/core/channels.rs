@@ -5,11 +5,10 @@ use verge_model::NodeKey;
 
 use super::MeshCore;
 use crate::output::{Lane, LinkKind};
-use crate::wire::{Features, LinkFrame};
+use crate::wire::{Features, Frame};
 
 /// A component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Channel {
     /// Work queues.
     Queues = 0,
@@ -29,7 +28,6 @@ pub enum Channel {
 
 /// What happens on channels. Between `Up` and `Down`, each channel's frames arrive in order.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum ChannelEvent {
     /// A peer that has channels is linked.
     Up(NodeKey),
@@ -76,7 +74,7 @@ impl MeshCore {
         self.fx.send_encoded(
             to,
             channel.lane(),
-            LinkFrame::Channel { number: channel as u8, body }.encode(),
+            Frame::Channel(channel as u8, Bytes::copy_from_slice(body)).encode(),
         );
     }
 

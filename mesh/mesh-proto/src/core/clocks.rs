@@ -10,7 +10,6 @@ use crate::wire::Frame;
 
 impl MeshCore {
     /// What the clock skipped in earlier incarnations, whose deadlines the forward logs may have.
-    #[doc(hidden)]
     pub fn restore_clock_skips(&mut self, skips: ClockSkips) {
         self.wall_clocks.set_skips(skips);
     }

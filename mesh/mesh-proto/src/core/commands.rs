@@ -235,7 +235,7 @@ impl MeshCore {
     /// For an owner in another region, or a head of no incarnation, all regions are swept first.
     pub fn flush(&mut self, owner: NodeKey, head: RouteHead, now: Now) {
         let is_far = self.registry.is_abroad(owner) || !self.registry.is_placed(owner);
-        if is_far || head.incarnation == crate::internal::NO_INCARNATION {
+        if is_far || head.incarnation == crate::NO_INCARNATION {
             self.want_sweep(owner, head, now.mono);
         } else {
             self.flushes.want(owner, head);
@@ -416,14 +416,12 @@ impl MeshCore {
     }
 
     /// The common peer that an established link leads through, if it is indirect.
-    #[doc(hidden)]
     #[must_use]
     pub fn via(&self, node: NodeKey, kind: LinkKind) -> Option<NodeKey> {
         self.fx.via(node, kind)
     }
 
     /// Whether a frame may take the bulk link instead of the fast one: it acknowledges messages that came there.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_answer_on_bulk(&self, peer: NodeKey, frame: &[u8]) -> bool {
         ForwardAck::of_frame(frame).is_some_and(|ack| ack.class.may_wait())
@@ -451,7 +449,6 @@ impl MeshCore {
 
     /// The same by log, with a region as its `peer`, and with the node that it goes through now. A leaf's
     /// messages for its servers are among them.
-    #[doc(hidden)]
     #[must_use]
     pub fn region_logs(&self) -> Vec<(CustodySnapshot, Option<NodeKey>)> {
         let log = |(peer, class, messages)| {

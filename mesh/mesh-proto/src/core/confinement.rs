@@ -16,7 +16,7 @@ use crate::grants::confinement::{LogRow, Passage, Screen, Tenure};
 use crate::grants::{Excess, Violation};
 use crate::handover::{Heading, Kind, Refusal};
 use crate::output::Lane;
-use crate::wire::{Frame, LinkFrame, Listing, RegistryAck, RegistryPut};
+use crate::wire::{Frame, Listing, RegistryAck, RegistryPut};
 
 #[derive(Default)]
 pub(super) struct Screening {
@@ -65,40 +65,34 @@ impl Act {
 
 impl MeshCore {
     /// Call it before the first link is up.
-    #[doc(hidden)]
     pub fn screen_leaves(&mut self, screen: Arc<dyn Screen>) {
         self.screening.screen = Some(screen);
     }
 
     /// The screen may let a leaf's next messages pass now.
-    #[doc(hidden)]
     pub fn resume_logs(&mut self, leaf: NodeKey) {
         self.senders.resume(leaf);
         self.settle();
     }
 
     /// The screen may give a leaf the users that it has withheld.
-    #[doc(hidden)]
     pub fn offer_withheld_users(&mut self, leaf: NodeKey) {
         self.settings.offer_withheld(leaf, &mut self.fx);
     }
 
     /// A server that has dropped this leaf's registry entries takes them now.
-    #[doc(hidden)]
     pub fn repeat_registry_puts(&mut self, server: NodeKey) {
         self.registry.send_dirty(server, &mut self.fx);
         self.settle();
     }
 
     /// Whether this node would have a session's entry.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_registry_replica(&self, client: &ClientKey) -> bool {
         self.registry.homes_of(client).contains(&self.own.key())
     }
 
     /// Whether this registry replica cannot rule out that another region has a session which a leaf claims.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_be_abroad(&self, client: &ClientKey, leaf: NodeKey) -> bool {
         self.registry.has_other_regions()
@@ -107,14 +101,12 @@ impl MeshCore {
     }
 
     /// Whether this server has made two leaves neighbours.
-    #[doc(hidden)]
     #[must_use]
     pub fn are_neighbours(&self, one: NodeKey, other: NodeKey) -> bool {
         self.leaves.as_ref().is_some_and(|leaves| leaves.pairs.of(one).contains(&other))
     }
 
     /// Whether this node is a server that screens what a peer gets and claims.
-    #[doc(hidden)]
     #[must_use]
     pub fn screens(&self, peer: NodeKey) -> bool {
         self.screen_of(peer).is_some()
@@ -156,7 +148,7 @@ impl MeshCore {
             self.is_own_leaf() && peer.role == Role::Regional && peer.region == self.own.region;
         let screen = self.screening.screen.as_ref().filter(|_| is_due);
         for body in screen.map(|it| it.opening_frames()).unwrap_or_default() {
-            self.fx.send_encoded(peer.key(), Lane::Control, LinkFrame::Leaf(body).encode());
+            self.fx.send(peer.key(), Lane::Control, &Frame::Leaf(body.into()));
         }
     }
 

@@ -25,7 +25,6 @@ impl MeshCore {
     }
 
     /// All nodes that could, the best first.
-    #[doc(hidden)]
     pub fn backup_candidates(&self) -> impl Iterator<Item = NodeKey> {
         let reached = |node| {
             // The next owner of a session asks no neighbour of this leaf for its replica.
@@ -50,7 +49,6 @@ impl MeshCore {
     }
 
     /// The node to whose log the rows of a region's log are moved now.
-    #[doc(hidden)]
     #[must_use]
     pub fn relay_of(&self, region: NodeKey, class: Class) -> Option<NodeKey> {
         self.regions.is_region(region).then(|| self.regions.ways().in_order(region, class))?

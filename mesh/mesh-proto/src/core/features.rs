@@ -35,14 +35,12 @@ impl MeshCore {
     }
 
     /// Whether a peer's release reads packed messages and bundled batches. It is the first that has leaves.
-    #[doc(hidden)]
     #[must_use]
     pub fn reads_packed(&self, peer: NodeKey) -> bool {
         self.peer_features.get(&peer).is_some_and(|it| it.mode() != Mode::Unaware)
     }
 
     /// Compresses messages on the links of units from now on.
-    #[doc(hidden)]
     pub fn pack_messages(&mut self, flow_of: FlowOf) {
         self.fx.packing.flow_of = Some(flow_of);
     }

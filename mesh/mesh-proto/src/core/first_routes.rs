@@ -17,7 +17,7 @@ use super::MeshCore;
 use crate::crdt::routes::{Position, Replicas};
 use crate::limits::ROUTE_FRAME_BYTES;
 use crate::membership::Introduction;
-use crate::wire::{Features, LinkFrame, RouteChunk};
+use crate::wire::{Features, Frame, RouteChunk};
 use crate::{Lane, LinkKind, NodeInfo};
 
 /// How many peers are asked. One may be new itself.
@@ -71,7 +71,6 @@ impl Sources {
 
 impl MeshCore {
     /// Whether the node knows the members, and has a link to one of them if there are any.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_met_mesh(&self) -> bool {
         let is_met = |info: &NodeInfo| self.membership.is_up(info.key());
@@ -79,7 +78,6 @@ impl MeshCore {
     }
 
     /// Goes on fetching routes. Returns whether the node has all that its peers can give.
-    #[doc(hidden)]
     pub fn fetch_routes(&mut self) -> bool {
         if self.sources.left.is_none() {
             if !self.has_routes_of_linked() {
@@ -255,6 +253,6 @@ impl MeshCore {
 
     fn send_absent_routes(&mut self, peer: NodeKey, message: &Message) {
         let body = postcard::to_stdvec(message).expect("members and routes can be encoded");
-        self.fx.send_encoded(peer, Lane::Control, LinkFrame::AbsentRoutes(body).encode());
+        self.fx.send(peer, Lane::Control, &Frame::AbsentRoutes(body.into()));
     }
 }

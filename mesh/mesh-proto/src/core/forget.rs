@@ -46,14 +46,12 @@ impl MeshCore {
     }
 
     /// Members that have been away for half of `mesh.forget_after`, or for a week if that is `never`.
-    #[doc(hidden)]
     #[must_use]
     pub fn soon_forgotten(&mut self, now: Millis) -> Vec<NodeId> {
         self.membership.soon_overdue(now)
     }
 
     /// The Wills that this node keeps for nodes that are down.
-    #[doc(hidden)]
     #[must_use]
     pub fn orphaned_wills(&self) -> usize {
         self.wills.orphaned()

@@ -8,7 +8,7 @@ use verge_model::{MessageId, NodeKey, Now};
 use super::MeshCore;
 use crate::config::NodeInfo;
 use crate::output::{Lane, LinkKind, Output};
-use crate::wire::{ForwardAck, Frame, LinkFrame, WillsFrame};
+use crate::wire::{ForwardAck, Frame, WillsFrame};
 
 impl MeshCore {
     /// A frame arrived on a lane.
@@ -25,44 +25,20 @@ impl MeshCore {
             Ok(frame) => frame,
             Err(error) => return self.violate(peer, &error.to_string(), now),
         };
-        let taken = match LinkFrame::decode(frame) {
-            Ok(Some(LinkFrame::Released(frame))) => self.take(peer, frame, now),
-            Ok(Some(LinkFrame::WallClock(body))) => {
+        let taken = match Frame::decode(frame) {
+            // These leave nothing to settle.
+            Ok(Some(Frame::WallClock(body))) => {
                 let life = self.greeted.get(&peer).map(|info| (info.incarnation, info.log_id));
                 return self.wall_clocks.take(peer, life.unwrap_or_default(), &body, now.mono);
             }
-            Ok(Some(LinkFrame::Warnings(body))) => return self.warnings = Some((peer, body)),
-            Ok(Some(LinkFrame::Grant(body))) => return self.take_grant(peer, &body, now),
-            Ok(Some(LinkFrame::HeldGrants(held))) => {
-                self.take_held_grants(peer, &held);
-                Ok(())
-            }
-            Ok(Some(LinkFrame::NewDisk(step))) => {
-                self.take_new_disk_step(peer, step, now.mono);
-                Ok(())
-            }
-            Ok(Some(LinkFrame::AbsentRoutes(body))) => {
-                self.take_absent_routes(peer, &body, now.mono).map_err(|error| error.to_string())
-            }
-            Ok(Some(LinkFrame::Roster(listings))) => {
-                self.take_roster(peer, listings, now);
-                Ok(())
-            }
-            Ok(Some(LinkFrame::Neighbours(frame))) => {
-                self.take_neighbours_frame(peer, frame, now);
-                Ok(())
-            }
-            Ok(Some(LinkFrame::Topology(frame))) => {
-                self.take_topology_frame(peer, lane, frame, now.mono);
-                Ok(())
-            }
-            Ok(Some(LinkFrame::Routed(routed))) => self.take_routed(peer, routed, now),
-            Ok(Some(LinkFrame::Leaf(body))) => return self.take_leaf_frame(peer, body),
-            Ok(Some(LinkFrame::Webhooks(body))) => return self.for_webhooks = Some((peer, body)),
-            Ok(Some(LinkFrame::Personal(body))) => self.take_personal(peer, &body),
-            Ok(Some(LinkFrame::Channel { number, body })) => {
+            Ok(Some(Frame::Warnings(body))) => return self.warnings = Some((peer, body)),
+            Ok(Some(Frame::Grant(body))) => return self.take_grant(peer, &body, now),
+            Ok(Some(Frame::Leaf(body))) => return self.take_leaf_frame(peer, body),
+            Ok(Some(Frame::Webhooks(body))) => return self.for_webhooks = Some((peer, body)),
+            Ok(Some(Frame::Channel(number, body))) => {
                 return self.take_on_channel(peer, number, body);
             }
+            Ok(Some(frame)) => self.take(peer, lane, frame, now),
             Ok(None) => {
                 self.counters.frames_unknown += 1;
                 Ok(())
@@ -85,7 +61,11 @@ impl MeshCore {
         self.settle();
     }
 
-    fn take(&mut self, peer: NodeKey, frame: Frame, now: Now) -> Result<(), String> {
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other frames are of routes and sessions"
+    )]
+    fn take(&mut self, peer: NodeKey, lane: Lane, frame: Frame, now: Now) -> Result<(), String> {
         if !self.passes(peer, self.own.key(), &frame) {
             return Ok(());
         }
@@ -156,36 +136,25 @@ impl MeshCore {
                 self.membership.handle_suspected(peer, &update, now.mono, fx);
             }
             Frame::Swim(packet) => self.membership.handle_datagram(&packet, now.mono, fx),
-            Frame::RouteOps(_)
-            | Frame::RouteChunk(_)
-            | Frame::RouteAck(_)
-            | Frame::RouteChunkAck(_)
-            | Frame::RouteResync(_)
-            | Frame::RegistryPut(_)
-            | Frame::RegistryAck(_)
-            | Frame::RegistryForget(_)
-            | Frame::Superseded(_)
-            | Frame::Begun(_)
-            | Frame::TakenOver(_)
-            | Frame::Beginnings(_)
-            | Frame::LookupAsk(_)
-            | Frame::LookupReply(_)
-            | Frame::GroupDigests(_)
-            | Frame::BucketDigests(_)
-            | Frame::BucketKeys(_)
-            | Frame::BucketTags(_)
-            | Frame::RepairWants(_)
-            | Frame::RepairEntries(_)
-            | Frame::Clock(_)
-            | Frame::FlushAsk(_)
-            | Frame::Sweep(_)
-            | Frame::FlushDone(_)
-            | Frame::Wills(_) => return self.take_shared(peer, frame, now),
+            Frame::HeldGrants(held) => self.take_held_grants(peer, &held),
+            Frame::NewDisk(step) => self.take_new_disk_step(peer, step, now.mono),
+            Frame::AbsentRoutes(body) => {
+                return self
+                    .take_absent_routes(peer, &body, now.mono)
+                    .map_err(|error| error.to_string());
+            }
+            Frame::Roster(listings) => self.take_roster(peer, listings, now),
+            Frame::Neighbours(frame) => self.take_neighbours_frame(peer, frame, now),
+            Frame::Topology(frame) => self.take_topology_frame(peer, lane, frame, now.mono),
+            Frame::Routed(routed) => return self.take_routed(peer, routed, now),
+            Frame::Personal(body) => return self.take_personal(peer, &body),
+            _ => return self.take_shared(peer, frame, now),
         }
         Ok(())
     }
 
     /// Frames of routes and registry: only nodes that share sessions send them.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the callers take the other frames")]
     fn take_shared(&mut self, peer: NodeKey, frame: Frame, now: Now) -> Result<(), String> {
         // Sessions cross regions, and what is known of them does.
         let crosses = matches!(
@@ -268,24 +237,7 @@ impl MeshCore {
                     self.wills.own_published(&own, fx);
                 }
             }
-            Frame::Hello(_)
-            | Frame::Forward(_)
-            | Frame::ForwardAck(_)
-            | Frame::Handover(_)
-            | Frame::Trail(_)
-            | Frame::Admin(_)
-            | Frame::Uplink(_)
-            | Frame::Transient(_)
-            | Frame::Retained(_)
-            | Frame::Suspected(_)
-            | Frame::Swim(_)
-            | Frame::Twin(_)
-            | Frame::Region(_)
-            | Frame::Service(_)
-            | Frame::Departures(_)
-            | Frame::Relayed(_)
-            | Frame::Settings(_)
-            | Frame::Leaving => {}
+            _ => debug_assert!(false, "a frame has no handler"),
         }
         Ok(())
     }

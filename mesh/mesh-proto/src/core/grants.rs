@@ -14,7 +14,7 @@ use crate::grants::permits::PERMITS_PREFIX;
 use crate::grants::{Excess, GRANT_PREFIX, Grants, Violation, subject_of};
 use crate::output::{Lane, LinkKind, Output};
 use crate::settings::Setting;
-use crate::wire::{Departure, HeldGrant, LinkFrame, WillsFrame};
+use crate::wire::{Departure, Frame, HeldGrant, WillsFrame};
 use crate::{MemberState, NodeInfo};
 
 /// How long after a regional node's return the Wills of its absence may still arrive.
@@ -109,7 +109,7 @@ impl MeshCore {
             [(format!("{GRANT_PREFIX}{}", self.own.node_id), None)].into_iter().chain(permits);
         let frame = |(key, issuer): (String, _)| {
             Some((
-                LinkFrame::Grant(postcard::to_stdvec(self.settings.get(&key)?).ok()?).encode(),
+                Frame::Grant(postcard::to_stdvec(self.settings.get(&key)?).ok()?.into()).encode(),
                 issuer,
             ))
         };

@@ -15,12 +15,11 @@ use crate::leaves::choice::Stance;
 use crate::leaves::stored::StoredTopology;
 use crate::limits::BEGUN_FRAME;
 use crate::output::Lane;
-use crate::wire::{Beginning, Frame, LinkFrame, RouteHead, Service};
+use crate::wire::{Beginning, Frame, RouteHead, Service};
 
 impl MeshCore {
     /// Lets this node take part in a mesh with leaves. `chosen` is [`Stance::Full`], [`Stance::Leaves`] or
     /// [`Stance::Open`]. Call it before the first link is up.
-    #[doc(hidden)]
     pub fn use_leaves(&mut self, chosen: Stance, stored: StoredTopology, now: Now) {
         let topology = Topology::new(chosen, stored, self.own.incarnation, &mut self.fx.batch);
         self.leaves = Some(Box::new(Leaves::new(topology, self.own.incarnation, now)));
@@ -43,26 +42,22 @@ impl MeshCore {
     }
 
     /// Sets how often the driver is to probe an idle link of a leaf.
-    #[doc(hidden)]
     pub fn probe_idle_links_every(&mut self, period: Duration) {
         self.leaves.iter_mut().for_each(|leaves| leaves.idle_probe_period = Some(period));
     }
 
     /// See [`Self::probe_idle_links_every`].
-    #[doc(hidden)]
     #[must_use]
     pub fn idle_probe_period(&self) -> Option<Duration> {
         self.leaves.as_ref()?.idle_probe_period
     }
 
     /// The regional nodes of this region, other than this node.
-    #[doc(hidden)]
     pub fn servers(&self) -> impl Iterator<Item = NodeKey> {
         self.membership.servers()
     }
 
     /// Whether a member is the only regional node of a region with leaves.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_last_server(&self, node: NodeKey) -> bool {
         let Some(server) = self.info(node).filter(|it| it.role == Role::Regional) else {
@@ -75,60 +70,51 @@ impl MeshCore {
     }
 
     /// What a node of this region wants.
-    #[doc(hidden)]
     pub fn routes_of(&self, node: NodeKey) -> impl Iterator<Item = Arc<str>> {
         self.replicas.filters_of(node)
     }
 
     /// Whether a node is a leaf. It may be this one.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_leaf(&self, node: NodeKey) -> bool {
         self.membership.is_leaf(node)
     }
 
     /// How a member has said that it serves.
-    #[doc(hidden)]
     #[must_use]
     pub fn service_of(&self, node: NodeKey) -> Option<Service> {
         self.membership.service_of(node)
     }
 
     /// Whether this node keeps links to a member.
-    #[doc(hidden)]
     #[must_use]
     pub fn keeps_link_to(&self, node: NodeKey) -> bool {
         self.membership.keeps_link_to(node)
     }
 
     /// Whether servers carry frames to a node to which this one keeps no link.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_routed_to(&self, node: NodeKey) -> bool {
         self.fx.routing.reaches(node)
     }
 
     /// The nodes that a leaf deals with at present, besides its members.
-    #[doc(hidden)]
     pub fn guests(&self) -> impl Iterator<Item = &NodeInfo> {
         self.leaves.iter().flat_map(|leaves| leaves.contacts.guests())
     }
 
     /// The next change in how a node without a link is reached.
-    #[doc(hidden)]
     pub fn poll_contact(&mut self) -> Option<ContactEvent> {
         self.leaves.as_mut()?.contacts.poll_event()
     }
 
     /// This server has its region's routes, and takes messages from leaves.
-    #[doc(hidden)]
     pub fn open_to_leaves(&mut self) {
         self.leaves.iter_mut().for_each(|leaves| leaves.routes.open());
         self.settle();
     }
 
     /// Tells a leaf that other nodes want a filter, or want it no more.
-    #[doc(hidden)]
     pub fn set_leaf_route(&mut self, leaf: NodeKey, filter: Arc<str>, is_wanted: bool) {
         if let Some(leaves) = &mut self.leaves {
             leaves.routes.set(leaf, filter, is_wanted);
@@ -138,7 +124,6 @@ impl MeshCore {
 
     /// Asks when this leaf's servers have its routes, and have routed all that it has accepted so far.
     /// That is so when [`Self::fences_passed`] reaches the result.
-    #[doc(hidden)]
     pub fn ask_fence(&mut self) -> u64 {
         let round = self.leaves.as_mut().map_or(0, |leaves| leaves.fences.ask());
         self.settle();
@@ -146,7 +131,6 @@ impl MeshCore {
     }
 
     /// Keeps this leaf's messages of a class from its servers, or lets them go again.
-    #[doc(hidden)]
     pub fn hold_upward(&mut self, class: Class, is_held: bool) {
         let Some(leaves) = &mut self.leaves else { return };
         if std::mem::replace(&mut leaves.held[class as usize], is_held) && !is_held {
@@ -155,7 +139,6 @@ impl MeshCore {
     }
 
     /// Lets no fence pass, or lets them run again from their beginning.
-    #[doc(hidden)]
     pub fn hold_fences(&mut self, is_held: bool) {
         let Some(leaves) = &mut self.leaves else { return };
         if std::mem::replace(&mut leaves.fences.is_held, is_held) && !is_held {
@@ -165,14 +148,12 @@ impl MeshCore {
     }
 
     /// See [`Self::ask_fence`].
-    #[doc(hidden)]
     #[must_use]
     pub fn fences_passed(&self) -> u64 {
         self.leaves.as_ref().map_or(0, |leaves| leaves.fences.passed())
     }
 
     /// A reading of a leaf's monotonic clock on this node's, plus the delay of their link.
-    #[doc(hidden)]
     #[must_use]
     pub fn time_from(
         &self,
@@ -184,7 +165,6 @@ impl MeshCore {
     }
 
     /// Whether this server has a leaf's routes up to a head.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_routes_of(&self, leaf: NodeKey, head: RouteHead) -> bool {
         self.replicas
@@ -193,14 +173,12 @@ impl MeshCore {
     }
 
     /// The server that carries this leaf's frames.
-    #[doc(hidden)]
     #[must_use]
     pub fn uplink(&self) -> Option<NodeKey> {
         self.fx.routing.uplink
     }
 
     /// Tells a server of this leaf's sessions that have no registry entry.
-    #[doc(hidden)]
     pub fn tell_beginnings(&mut self, server: NodeKey, sessions: &[Beginning]) {
         for part in sessions.chunks(BEGUN_FRAME) {
             self.fx.send(server, Lane::Control, &Frame::Beginnings(part.to_vec()));
@@ -209,13 +187,11 @@ impl MeshCore {
 
     /// Sends a frame between the hubs of a leaf and its server, in order with routes. It arrives, or the
     /// fast link ends.
-    #[doc(hidden)]
     pub fn send_leaf_frame(&mut self, to: NodeKey, body: &[u8]) {
-        self.fx.send_encoded(to, Lane::Control, LinkFrame::Leaf(body).encode());
+        self.fx.send(to, Lane::Control, &Frame::Leaf(Bytes::copy_from_slice(body)));
     }
 
     /// Such a frame, if the last one handled was one.
-    #[doc(hidden)]
     #[inline]
     pub fn poll_leaf_frame(&mut self) -> Option<(NodeKey, Bytes)> {
         self.leaves.as_mut()?.received.take()

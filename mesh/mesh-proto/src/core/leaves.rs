@@ -17,7 +17,7 @@ use crate::leaves::{ContactEvent, Contacts, Fences, Hop, LeafRoutes, Report, Wat
 use crate::limits::ROSTER_LISTINGS_MAX;
 use crate::output::{Lane, LinkKind, Output};
 use crate::regions::region_key;
-use crate::wire::{LinkFrame, Listing, Reach};
+use crate::wire::{Frame, Listing, Reach};
 
 /// What a node keeps in a mesh with leaves.
 #[derive(Debug)]
@@ -403,7 +403,7 @@ impl MeshCore {
     }
 
     fn send_roster(&mut self, to: NodeKey, listings: Vec<Listing>) {
-        self.fx.send_encoded(to, Lane::Control, <LinkFrame>::Roster(listings).encode());
+        self.fx.send(to, Lane::Control, &Frame::Roster(listings));
     }
 
     /// A leaf keeps its uplink while no other server is reached better.

@@ -280,7 +280,6 @@ impl MeshCore {
 
     /// From now on, the times in [`Output::LateRoutes`] count from so long before the monotonic clock's
     /// zero. That tells the age of a route that is older than the process.
-    #[doc(hidden)]
     pub fn time_late_routes_from(&mut self, before_zero: std::time::Duration) {
         self.replicas.clocks.history = before_zero;
     }

@@ -27,7 +27,6 @@ impl Moved {
 
 impl MeshCore {
     /// Stores this node's region. Returns whether it has run in another one before.
-    #[doc(hidden)]
     pub fn note_own_region(&mut self) -> bool {
         let region = region_key(&self.own.region);
         let before = self.leaves.as_ref().and_then(|leaves| leaves.topology.stored.region);

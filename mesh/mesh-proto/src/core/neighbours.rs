@@ -13,7 +13,7 @@ use crate::crdt::sessions::RegistryEntry;
 use crate::leaves::pairs;
 use crate::limits::NEIGHBOURS_MAX;
 use crate::output::{Lane, LinkKind};
-use crate::wire::{Frame, LinkFrame, Listing, LookupAsk, LookupReply, Neighbours};
+use crate::wire::{Frame, Listing, LookupAsk, LookupReply, Neighbours};
 
 /// A server chooses this long after a change, and a little longer for each member: choosing compares all of them.
 const CHOOSE_AFTER: Duration = Duration::from_millis(200);
@@ -47,7 +47,6 @@ pub struct NeighbourAsk {
 
 impl MeshCore {
     /// Lets this leaf link to so many other units. Call it right after [`Self::use_leaves`].
-    #[doc(hidden)]
     pub fn take_neighbours(&mut self, count: u8) {
         let Some(leaves) = &mut self.leaves else { return };
         leaves.neighbours_max = count.min(NEIGHBOURS_MAX);
@@ -59,20 +58,17 @@ impl MeshCore {
     }
 
     /// This leaf's neighbours to which it has a fast link.
-    #[doc(hidden)]
     pub fn linked_neighbours(&self) -> impl Iterator<Item = NodeKey> {
         self.fx.routing.neighbours.iter().copied()
     }
 
     /// Such a question, if the last frame handled was one.
-    #[doc(hidden)]
     #[inline]
     pub fn poll_neighbour_ask(&mut self) -> Option<NeighbourAsk> {
         self.leaves.as_mut()?.asked.take()
     }
 
     /// Answers it. `stored` is what this leaf's disk says of the session.
-    #[doc(hidden)]
     pub fn answer_neighbour(&mut self, ask: &NeighbourAsk, stored: Option<RegistryEntry>) {
         let known = self.registry.entry(&ask.client).into_iter().chain(stored);
         // Of two with one claim, the registry's has more.
@@ -236,6 +232,6 @@ impl MeshCore {
     }
 
     fn send_neighbours(&mut self, to: NodeKey, frame: Neighbours) {
-        self.fx.send_encoded(to, Lane::Control, <LinkFrame>::Neighbours(frame).encode());
+        self.fx.send(to, Lane::Control, &Frame::Neighbours(frame));
     }
 }

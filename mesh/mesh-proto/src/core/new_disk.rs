@@ -17,7 +17,7 @@ use verge_model::{Millis, NodeKey};
 use super::MeshCore;
 use crate::forward::Hold;
 use crate::limits::MEMBERS_HEARD_WITHIN;
-use crate::wire::{Features, LinkFrame, NewDiskStep as Step};
+use crate::wire::{Features, Frame, NewDiskStep as Step};
 use crate::{Lane, LinkKind};
 
 #[derive(Debug, Default)]
@@ -42,40 +42,34 @@ impl NewDisks {
 
 impl MeshCore {
     /// Tells peers that this node calls [`Self::sessions_are_back`]. Call it before the first link is up.
-    #[doc(hidden)]
     pub fn claim_own_sessions(&mut self) {
         self.features = self.features.with(Features::NEW_DISK);
     }
 
     /// Says that the node joins host names.
-    #[doc(hidden)]
     pub fn expect_seeds(&mut self) {
         self.membership.has_seed_names = true;
     }
 
     /// Whether the node has started empty, and may not know all members yet.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_joining(&self) -> bool {
         self.membership.is_joining() && !self.membership.has_met_all()
     }
 
     /// Whether messages are kept for a peer that has a new disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn holds_for(&self, peer: NodeKey) -> bool {
         self.new_disks.holds_for(peer)
     }
 
     /// Whether peers hold messages until this node has the sessions of its earlier disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaits_own_sessions(&self) -> bool {
         !self.new_disks.holders.is_empty()
     }
 
     /// Whether all of those have been offered.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_all_offers(&self, now: Millis) -> bool {
         let NewDisks { holders, meet_until, .. } = &self.new_disks;
@@ -84,7 +78,6 @@ impl MeshCore {
     }
 
     /// They are claimed, and their routes are added.
-    #[doc(hidden)]
     pub fn sessions_are_back(&mut self) {
         for peer in std::mem::take(&mut self.new_disks.holders).into_keys() {
             self.send_step(peer, Step::Ready);
@@ -134,6 +127,6 @@ impl MeshCore {
     }
 
     fn send_step(&mut self, peer: NodeKey, step: Step) {
-        self.fx.send_encoded(peer, Lane::Control, <LinkFrame>::NewDisk(step).encode());
+        self.fx.send(peer, Lane::Control, &Frame::NewDisk(step));
     }
 }

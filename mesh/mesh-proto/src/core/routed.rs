@@ -10,7 +10,7 @@ use super::MeshCore;
 use crate::crdt::sessions::RegistryEntry;
 use crate::limits::ROUTED_HOPS_MAX;
 use crate::output::{Lane, Output};
-use crate::wire::{Frame, LinkFrame, Reach, Routed, TrailFrame, TrailWord, may_be_routed};
+use crate::wire::{Frame, Reach, Routed, TrailFrame, TrailWord, may_be_routed};
 
 impl MeshCore {
     /// A frame for this node or another, which `peer` sends or passes on.
@@ -31,15 +31,15 @@ impl MeshCore {
             return Ok(());
         }
         // A server must not take the blame for what it passes on.
-        let decoded = LinkFrame::decode(routed.frame.clone());
-        if let Ok(Some(LinkFrame::Webhooks(body))) = decoded {
+        let decoded = Frame::decode(routed.frame.clone());
+        if let Ok(Some(Frame::Webhooks(body))) = decoded {
             match routed.to == self.own.key() {
                 true => self.for_webhooks = Some((routed.from, body)),
                 false => self.pass_routed(routed, None),
             }
             return Ok(());
         }
-        let Ok(Some(LinkFrame::Released(frame))) = decoded else {
+        let Ok(Some(frame)) = decoded else {
             self.counters.frames_stray += 1;
             return Ok(());
         };
@@ -116,7 +116,7 @@ impl MeshCore {
         };
         if let Some(next) = next {
             let routed = Routed { hops: hops + 1, ..routed };
-            self.fx.send_encoded(next, routed.lane(), <LinkFrame>::Routed(routed).encode());
+            self.fx.send(next, routed.lane(), &Frame::Routed(routed));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use verge_model::internal::personal::{CopyEvent, GroupsOf};
+use verge_model::personal::{CopyEvent, GroupsOf};
 use verge_model::{NodeKey, Now, Role};
 
 use super::MeshCore;
@@ -37,7 +37,6 @@ impl MeshCore {
     }
 
     /// The linked peers, each with whether this node has had all its settings. `None` if that is no news.
-    #[doc(hidden)]
     pub fn poll_settings_progress(&mut self) -> Option<Vec<(NodeKey, bool)>> {
         std::mem::take(&mut self.settings.has_progress).then(|| {
             self.fx
@@ -63,7 +62,6 @@ impl MeshCore {
 /// [Personal settings](crate::settings::personal).
 impl MeshCore {
     /// Makes this unit get them on demand while it is a leaf. Call it right after [`Self::open_settings`].
-    #[doc(hidden)]
     pub fn fetch_personal_settings(
         &mut self,
         of: GroupsOf,
@@ -83,13 +81,11 @@ impl MeshCore {
     }
 
     /// Makes this server answer such leaves. Call it right after [`Self::open_settings`].
-    #[doc(hidden)]
     pub fn serve_personal_settings(&mut self, of: GroupsOf, stored: &StoredCopies) {
         self.settings.serve_personal(of, stored);
     }
 
     /// This node has had all settings, as far as it takes them.
-    #[doc(hidden)]
     pub fn note_settings_whole(&mut self) {
         self.settings.watchers.iter_mut().for_each(|watchers| watchers.open(&mut self.fx));
     }
@@ -110,14 +106,12 @@ impl MeshCore {
     }
 
     /// Asks this leaf's servers for keys that a client needs.
-    #[doc(hidden)]
     pub fn want_settings(&mut self, keys: &[String]) {
         self.settings.want(keys, &mut self.fx);
         self.settle();
     }
 
     /// The next change in what this leaf knows.
-    #[doc(hidden)]
     pub fn poll_copy(&mut self) -> Option<CopyEvent> {
         self.settings.poll_copy()
     }

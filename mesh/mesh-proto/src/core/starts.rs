@@ -14,8 +14,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use verge_model::{Class, Incarnation, Millis, NodeId, NodeKey};
-use verge_storage::internal::meta::STARTS;
 use verge_storage::key::{KeyBuf, KeyRange};
+use verge_storage::meta::STARTS;
 use verge_storage::{Batch, Family, Op, Store, StoreError};
 
 use super::MeshCore;
@@ -175,13 +175,11 @@ impl Starts {
 
 impl MeshCore {
     /// Call it before the first link is up.
-    #[doc(hidden)]
     pub fn compare_starts(&mut self, starts: Starts) {
         self.starts = starts;
     }
 
     /// Names the backup node whose replica cannot be ahead of this node's disk, or says that there is none.
-    #[doc(hidden)]
     pub fn compare_with_replica(&mut self, backup: Option<NodeKey>) {
         self.starts.replica = backup;
     }
@@ -196,7 +194,6 @@ impl MeshCore {
         self.starts.original.is_some()
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn disk_copies(&self, now: Millis) -> DiskCopies {
         let twins = self.starts.twins.iter().filter(|(_, at)| now < **at + TWINS_REPORTED);

@@ -13,7 +13,7 @@ use crate::leaves::choice::{self, Obstacle, Stance, Verdict, Voter};
 use crate::leaves::stored::{Shape, StoredTopology};
 use crate::limits::{LEAVES_BESIDE_RELEASES_MAX, MEMBERS_MAX};
 use crate::output::{Lane, LinkKind, Output};
-use crate::wire::{LinkFrame, Mode, TopologyFrame};
+use crate::wire::{Frame, Mode, TopologyFrame};
 
 /// How long a leaf keeps a link that it has no use for, so that a node that joins there learns of the servers.
 const SPARE_LINK_KEPT: Duration = Duration::from_secs(2);
@@ -121,7 +121,6 @@ pub struct TopologyView {
 
 impl MeshCore {
     /// `None` if this node cannot take part in a mesh with leaves.
-    #[doc(hidden)]
     #[must_use]
     pub fn topology(&self) -> Option<TopologyView> {
         let topology = &self.leaves.as_ref()?.topology;
@@ -144,7 +143,6 @@ impl MeshCore {
     }
 
     /// The operator has changed what [`Self::use_leaves`] was given.
-    #[doc(hidden)]
     pub fn choose_topology(&mut self, chosen: Stance) {
         let Some(leaves) = &mut self.leaves else { return };
         if std::mem::replace(&mut leaves.topology.chosen, chosen) != chosen {
@@ -507,7 +505,7 @@ impl MeshCore {
     ) -> bool {
         let is_aware = self.peer_features.get(&to).is_some_and(|it| it.mode() != Mode::Unaware);
         if is_aware {
-            self.fx.send_encoded(to, lane, <LinkFrame>::Topology(frame).encode());
+            self.fx.send(to, lane, &Frame::Topology(frame));
         }
         is_aware
     }

@@ -158,14 +158,12 @@ impl MeshCore {
     }
 
     /// How many held messages of each of [`Lane::ALL`] were given up since the last call.
-    #[doc(hidden)]
     #[inline]
     pub fn take_dropped_transients(&mut self) -> Option<[usize; Lane::ALL.len()]> {
         self.leaves.as_mut()?.transients.dropped.take()
     }
 
     /// Whether no QoS 0 message is on its way between this unit and a peer that answers. The first call asks them.
-    #[doc(hidden)]
     pub fn are_peers_paused(&mut self, now: Millis) -> bool {
         if self.leaves.iter().any(|leaves| leaves.transients.request.is_none()) {
             self.ask_to_pause(now);

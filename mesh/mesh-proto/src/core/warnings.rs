@@ -5,7 +5,7 @@ use verge_model::NodeKey;
 
 use super::MeshCore;
 use crate::output::Lane;
-use crate::wire::{Features, LinkFrame};
+use crate::wire::{Features, Frame};
 
 impl MeshCore {
     /// Whether a peer has said that it reads these frames.
@@ -16,7 +16,7 @@ impl MeshCore {
 
     /// Sends one. It arrives, or the link ends.
     pub fn send_warnings(&mut self, to: NodeKey, body: &[u8]) {
-        self.fx.send_encoded(to, Lane::Control, LinkFrame::Warnings(body).encode());
+        self.fx.send(to, Lane::Control, &Frame::Warnings(Bytes::copy_from_slice(body)));
     }
 
     /// The one that [`Self::handle_frame`] has just taken, with its sender.

@@ -5,13 +5,12 @@ use verge_model::NodeKey;
 
 use super::MeshCore;
 use crate::output::{Lane, LinkKind};
-use crate::wire::LinkFrame;
+use crate::wire::Frame;
 
 impl MeshCore {
     /// Sends one, on a link or through servers. It may be lost.
-    #[doc(hidden)]
     pub fn send_to_webhooks(&mut self, to: NodeKey, body: &[u8]) {
-        let frame = LinkFrame::Webhooks(body).encode();
+        let frame = Frame::Webhooks(Bytes::copy_from_slice(body)).encode();
         match self.fx.established(to, LinkKind::Fast) {
             true => self.fx.send_encoded(to, Lane::Control, frame),
             false => _ = self.fx.route(to, Bytes::new(), frame),
@@ -19,7 +18,6 @@ impl MeshCore {
     }
 
     /// The one that [`Self::handle_frame`] has just taken, with its sender.
-    #[doc(hidden)]
     #[inline]
     pub fn poll_for_webhooks(&mut self) -> Option<(NodeKey, Bytes)> {
         self.for_webhooks.take()

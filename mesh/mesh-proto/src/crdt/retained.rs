@@ -20,7 +20,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use verge_model::internal::hash::{avalanche, fnv1a};
+use verge_model::hash::{avalanche, fnv1a};
 use verge_model::{Hlc, NodeKey, UnixMillis};
 
 use crate::limits::REPAIR_FRAME_BYTES;

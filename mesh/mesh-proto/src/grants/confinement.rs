@@ -13,7 +13,6 @@ pub const CONFINEMENT_KEY: &str = "confinement";
 
 /// The value of that setting, in postcard. Add fields only at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Confinement {
     /// Otherwise violations are only counted.
     pub is_enforced: bool,

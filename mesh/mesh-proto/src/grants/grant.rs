@@ -11,7 +11,6 @@ use crate::NodeInfo;
 
 /// The value of a grant's setting, in postcard. Add fields only at the end.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Grant {
     /// The node's role.
     pub role: Role,
@@ -43,7 +42,6 @@ pub struct Grant {
 
 /// How a handshake exceeds a grant.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Excess {
     /// There is none.
     #[error("it has no grant")]
@@ -128,7 +126,6 @@ impl Grant {
     }
 
     /// Whether earlier topics or areas are.
-    #[doc(hidden)]
     #[must_use]
     pub fn drains_messages(&self) -> bool {
         !self.draining.is_empty() || !self.draining_areas.is_empty()

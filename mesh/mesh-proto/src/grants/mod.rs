@@ -3,7 +3,6 @@
 //! Issuers are not confined, since they could sign any grant. Until enforcement is on, a violation is
 //! only counted, and in a mesh without any grant nothing is checked.
 
-#[doc(hidden)]
 pub mod confinement;
 mod grant;
 pub mod permits;
@@ -35,15 +34,12 @@ pub const GRANT_PREFIX: &str = "node-grant/";
 pub const DRAINED_PREFIX: &str = "node-drained/";
 
 /// The last deleted grant of the node named after it, under which it may still have a backlog.
-#[doc(hidden)]
 pub const DELETED_GRANT_PREFIX: &str = "node-grant-deleted/";
 
 /// The start of the keys of what issuers record about each unit, beside its grant.
-#[doc(hidden)]
 pub const UNIT_PREFIX: &str = "node-record/";
 
 /// Whether a key has one of the four prefixes. A leaf has only a few of those.
-#[doc(hidden)]
 #[must_use]
 pub fn is_about_a_grant(key: &str) -> bool {
     [GRANT_PREFIX, DRAINED_PREFIX, DELETED_GRANT_PREFIX, UNIT_PREFIX]
@@ -52,7 +48,6 @@ pub fn is_about_a_grant(key: &str) -> bool {
 }
 
 /// The node whose grant in force a key is part of.
-#[doc(hidden)]
 #[must_use]
 pub fn subject_of(key: &str) -> Option<NodeId> {
     key.strip_prefix(GRANT_PREFIX).or_else(|| key.strip_prefix(DRAINED_PREFIX))?.parse().ok()
@@ -63,7 +58,6 @@ const DETAIL_CHARS_MAX: usize = 200;
 
 /// What a node did beyond its grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Violation {
     /// It claimed another role, region, position or host, or has no grant.
     Handshake,
@@ -224,7 +218,6 @@ impl Grants {
     }
 
     /// Whether a node's grant is for a regional node or the cloud tier. Every leaf has those.
-    #[doc(hidden)]
     pub fn is_for_a_server(&self, node: NodeKey) -> bool {
         self.table.read().grants.get(&node).is_some_and(|(_, grant)| grant.role != Role::Rsu)
     }
@@ -246,19 +239,16 @@ impl Grants {
     }
 
     /// What the mesh has chosen for its leaves.
-    #[doc(hidden)]
     pub fn confinement(&self) -> Arc<Confinement> {
         Arc::clone(&self.table.read().confinement)
     }
 
     /// Whether a leaf is refused what goes beyond its leases.
-    #[doc(hidden)]
     pub fn enforces_leases(&self) -> bool {
         self.is_enforced() && self.table.read().confinement.is_enforced
     }
 
     /// Whether a node needs leases while it is a leaf.
-    #[doc(hidden)]
     pub fn confines(&self, node: NodeKey) -> bool {
         self.is_active() && {
             let table = self.table.read();
@@ -269,27 +259,23 @@ impl Grants {
     }
 
     /// The area that a node is granted.
-    #[doc(hidden)]
     pub fn area(&self, node: NodeKey) -> Option<(LatLon, u32)> {
         self.table.read().grants.get(&node)?.1.area
     }
 
     /// The metres between the areas of two nodes, if both have one.
-    #[doc(hidden)]
     pub fn gap_m(&self, one: NodeKey, other: NodeKey) -> Option<f64> {
         let ((here, radius), (there, other_radius)) = self.area(one).zip(self.area(other))?;
         Some(here.distance_m(there) - f64::from(radius) - f64::from(other_radius))
     }
 
     /// Whether two leaves may be neighbours, who trust each other with their clients.
-    #[doc(hidden)]
     pub fn may_pair(&self, one: NodeKey, other: NodeKey) -> bool {
         let metres_max = f64::from(self.table.read().confinement.roaming_distance_m);
         !self.enforces_leases() || self.gap_m(one, other).is_none_or(|gap| gap <= metres_max)
     }
 
     /// A node's name, for messages.
-    #[doc(hidden)]
     pub fn name(&self, node: NodeKey) -> String {
         self.table.read().grants.get(&node).map_or(node.to_string(), |(name, _)| name.to_string())
     }
@@ -407,14 +393,12 @@ impl Grants {
     }
 
     /// Counts a request beyond a leaf's leases. An honest leaf makes some too, so it names no offender.
-    #[doc(hidden)]
     pub fn count_unleased(&self, node: NodeKey, kind: Violation) {
         self.unleased[kind as usize].fetch_add(1, Ordering::Relaxed);
         self.counts[kind as usize].fetch_add(self.is_offender(node).into(), Ordering::Relaxed);
     }
 
     /// The number of requests beyond leases, of each kind.
-    #[doc(hidden)]
     pub fn unleased(&self) -> [(&'static str, u64); 2] {
         let count = |at: usize| (VIOLATIONS[at], self.unleased[at].load(Ordering::Relaxed));
         [Violation::Read, Violation::Claim].map(|kind| count(kind as usize))
@@ -452,7 +436,6 @@ impl Grants {
     }
 
     /// Rises with every change.
-    #[doc(hidden)]
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }

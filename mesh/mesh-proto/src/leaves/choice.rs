@@ -47,11 +47,13 @@ pub enum Obstacle {
 
 /// What a server wants of its units.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Verdict {
+pub enum Verdict {
     /// Each stays what it is.
     #[default]
     Unchanged,
+    /// They become leaves.
     Leaves,
+    /// They become peers.
     Full,
 }
 

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 use verge_model::NodeKey;
-use verge_storage::internal::meta::TOPOLOGY;
 use verge_storage::key::KeyBuf;
+use verge_storage::meta::TOPOLOGY;
 use verge_storage::{Batch, Family, Op, Store, StoreError, StoreRows as _};
 
 /// What a unit is. Every other node is a peer.

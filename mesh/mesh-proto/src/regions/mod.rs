@@ -29,7 +29,7 @@ mod ways;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use verge_model::internal::hash::fnv1a_step;
+use verge_model::hash::fnv1a_step;
 use verge_model::{Incarnation, Millis, NodeKey, Role};
 
 use self::beyond::Beyond;

@@ -20,7 +20,7 @@ use crate::MEMBERS_MAX;
 use crate::effects::Effects;
 use crate::grants::{DRAINED_PREFIX, GRANT_PREFIX, subject_of};
 use crate::output::Lane;
-use crate::wire::{HeldGrant, LinkFrame};
+use crate::wire::{Frame, HeldGrant};
 
 /// The settings that make up a node's grant.
 const PARTS: [&str; 2] = [GRANT_PREFIX, DRAINED_PREFIX];
@@ -96,7 +96,7 @@ impl Settings {
     fn held_grants(&self) -> bytes::Bytes {
         let nodes = BTreeSet::from_iter(self.table.iter().filter_map(|it| subject_of(&it.key)));
         let held = |node| HeldGrant { hash: hash_of(&node, &self.table), node };
-        <LinkFrame>::HeldGrants(nodes.into_iter().map(held).collect()).encode()
+        Frame::HeldGrants(nodes.into_iter().map(held).collect()).encode()
     }
 }
 
@@ -134,5 +134,5 @@ fn hash_of(node: &NodeId, table: &Table) -> u64 {
 
 fn send(leaf: NodeKey, setting: &Setting, fx: &mut Effects) {
     let body = postcard::to_stdvec(setting).expect("a vector can grow");
-    fx.send_encoded(leaf, Lane::Control, LinkFrame::Grant(body).encode());
+    fx.send(leaf, Lane::Control, &Frame::Grant(body.into()));
 }

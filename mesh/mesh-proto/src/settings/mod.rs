@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use verge_model::internal::personal::Kind;
+use verge_model::personal::Kind;
 use verge_model::{Millis, NodeId, NodeKey};
 
 use self::grant_copies::GrantCopies;
@@ -48,7 +48,6 @@ use crate::wire::Frame;
 pub const SETTINGS_MAX: usize = 4_000_000;
 
 /// Most settings of a mesh in which some unit holds them all. Earlier releases take no more.
-#[doc(hidden)]
 pub const FULL_MESH_SETTINGS_MAX: usize = 250_000;
 
 /// The start of a key that revokes the node named after it. No node links with a revoked node or

@@ -1,7 +1,7 @@
 //! Connects a node's settings to its side of the exchange of [personal](super::personal) ones.
 
 use verge_model::NodeKey;
-use verge_model::internal::personal::{CopyEvent, GroupsOf};
+use verge_model::personal::{CopyEvent, GroupsOf};
 
 use super::personal::{Copies, StoredCopies, TooManyWatches, Watchers};
 use super::table::Scope;

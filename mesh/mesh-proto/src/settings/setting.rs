@@ -6,9 +6,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use verge_model::NodeId;
-use verge_storage::internal::meta;
 use verge_storage::key::{KeyBuf, KeyRange};
-use verge_storage::{Batch, Family, Op, Store, StoreError};
+use verge_storage::{Batch, Family, Op, Store, StoreError, meta};
 
 /// Longest key.
 pub const KEY_BYTES_MAX: usize = 1_024;

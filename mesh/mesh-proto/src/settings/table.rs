@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use verge_model::internal::hash::{avalanche, fnv1a};
-use verge_model::internal::personal::Kind;
+use verge_model::hash::{avalanche, fnv1a};
+use verge_model::personal::Kind;
 
 use super::setting::Setting;
 

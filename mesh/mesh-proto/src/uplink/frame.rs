@@ -106,7 +106,6 @@ impl Frame {
     }
 
     /// Whether an encoded frame is an offer.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_offer(bytes: &[u8]) -> bool {
         bytes.starts_with(&[FRAME_VERSION, 0])

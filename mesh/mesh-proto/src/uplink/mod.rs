@@ -23,14 +23,11 @@
 //! [`Sender`] serves one cloud peer, [`Outlets`] all of them, and [`Receiver`] all nodes. Rows are
 //! encoded by [`encode_rows`]; the driver compresses them.
 
-#[doc(hidden)]
 pub mod bundle;
-#[doc(hidden)]
 pub mod credit;
 pub mod frame;
 pub mod outlets;
 pub mod receiver;
-#[doc(hidden)]
 pub mod rewind;
 pub mod rows;
 pub mod sender;

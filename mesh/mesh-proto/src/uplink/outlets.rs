@@ -126,7 +126,6 @@ impl Outlets {
     }
 
     /// See [`Sender::note_unsent`].
-    #[doc(hidden)]
     pub fn note_unsent(&mut self, peer: NodeKey, now: Now) {
         self.senders.entry(peer).and_modify(|sender| sender.note_unsent(now));
     }

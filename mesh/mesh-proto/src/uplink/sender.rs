@@ -243,7 +243,6 @@ impl Sender {
     }
 
     /// Batches still wait for a slow link, so their acknowledgement is not late.
-    #[doc(hidden)]
     pub fn note_unsent(&mut self, now: Now) {
         if self.state == SenderState::Streaming && !self.in_flight.is_empty() {
             self.await_ack(now);

@@ -9,6 +9,7 @@ use verge_model::{Class, Incarnation, NodeKey};
 
 use super::departure::Departure;
 use super::hello::{Hello, RouteHead};
+use super::leaves::{HeldGrant, Listing, Neighbours, Routed, TopologyFrame};
 use super::registry::{
     Beginning, BucketDigests, BucketKeys, BucketTags, GroupDigests, LookupAsk, LookupReply,
     RegistryAck, RegistryForget, RegistryPut, RepairEntries, RepairWants, SessionName, Superseded,
@@ -21,8 +22,7 @@ use super::wills::WillsFrame;
 use crate::limits::FRAME_BYTES_MAX;
 use crate::settings::SettingsFrame;
 
-/// What travels on a link. The numbers are on the wire: never re-use one. 36 is a reading of the
-/// sender's clocks, which `wall_clocks` encodes.
+/// What travels on a link. The numbers are on the wire: never re-use one.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Frame {
     /// 1: the greeting.
@@ -112,6 +112,49 @@ pub enum Frame {
     Settings(SettingsFrame),
     /// 81: a request to the admin API of the receiver, or the response to one.
     Admin(Bytes),
+    /// 36: a reading of the sender's clocks.
+    WallClock(Bytes),
+    /// 41: the repair of V2X warnings.
+    Warnings(Bytes),
+    /// 42: the sender's grant, as a setting. A leaf is also sent those of other nodes.
+    Grant(Bytes),
+    /// 48: a frame of the [`Channel`](crate::Channel) with this number.
+    Channel(u8, Bytes),
+    /// 49: a step of the exchange in `core/new_disk.rs`.
+    NewDisk(NewDiskStep),
+    /// 50: the exchange in `core/first_routes.rs`.
+    AbsentRoutes(Bytes),
+    /// 51: what a server knows of nodes that the receiver does not watch by SWIM.
+    Roster(Vec<Listing>),
+    /// 52: a frame between two nodes without a link.
+    Routed(Routed),
+    /// 53: from the hub of a leaf to that of its server, or back.
+    Leaf(Bytes),
+    /// 54: the exchange of personal settings.
+    Personal(Bytes),
+    /// 55: the choice of a leaf's neighbours.
+    Neighbours(Neighbours),
+    /// 56: a change between leaf and peer.
+    Topology(TopologyFrame),
+    /// 57: the grants that a leaf holds.
+    HeldGrants(Vec<HeldGrant>),
+    /// 58: from the webhooks of one node to those of another.
+    Webhooks(Bytes),
+}
+
+/// How far a node with a new disk has its sessions back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NewDiskStep {
+    /// The sender holds its routes for the receiver's sessions.
+    Holding = 0,
+    /// The sender has offered all of those sessions.
+    Offered = 1,
+    /// The sender has claimed them, and its routes are complete.
+    Ready = 2,
+}
+
+impl NewDiskStep {
+    const ALL: [Self; 3] = [Self::Holding, Self::Offered, Self::Ready];
 }
 
 /// Operations `first`, `first + 1`, … of one life.
@@ -206,7 +249,6 @@ pub struct ForwardAck {
 
 impl ForwardAck {
     /// As a log id on a link with [packing](crate::packing): the one of the link's handshake. It is nine bytes shorter.
-    #[doc(hidden)]
     pub const LOG_OF_LINK: u64 = 0;
 
     /// The acknowledgement that a frame is, if it is one.
@@ -285,6 +327,24 @@ const DEPARTURES: u8 = 71;
 const SETTINGS: u8 = 80;
 pub(super) const ADMIN: u8 = 81;
 pub(super) const RELAYED: u8 = 76;
+const WALL_CLOCK: u8 = 36;
+const WARNINGS: u8 = 41;
+const GRANT: u8 = 42;
+const CHANNEL: u8 = 48;
+const NEW_DISK: u8 = 49;
+const ABSENT_ROUTES: u8 = 50;
+const ROSTER: u8 = 51;
+pub(super) const ROUTED: u8 = 52;
+pub(super) const LEAF: u8 = 53;
+const PERSONAL: u8 = 54;
+const NEIGHBOURS: u8 = 55;
+const TOPOLOGY: u8 = 56;
+const HELD_GRANTS: u8 = 57;
+pub(super) const WEBHOOKS: u8 = 58;
+// These are [unpacked](crate::packing) before they are decoded.
+pub(crate) const PACKED: u8 = 61;
+pub(crate) const PACKED_TRANSIENT: u8 = 62;
+pub(crate) const TEMPLATE: u8 = 63;
 
 /// What stands before and after a frame that is passed on, with room to spare.
 const RELAYED_HEADER: usize = 64;
@@ -347,6 +407,20 @@ impl Frame {
             Self::Settings(body) => encode(SETTINGS, body),
             Self::Departures(body) => encode(DEPARTURES, body),
             Self::RegistryForget(body) => encode(REGISTRY_FORGET, body),
+            Self::WallClock(body) => raw(WALL_CLOCK, body),
+            Self::Warnings(body) => raw(WARNINGS, body),
+            Self::Grant(body) => raw(GRANT, body),
+            Self::AbsentRoutes(body) => raw(ABSENT_ROUTES, body),
+            Self::Leaf(body) => raw(LEAF, body),
+            Self::Personal(body) => raw(PERSONAL, body),
+            Self::Webhooks(body) => raw(WEBHOOKS, body),
+            Self::Roster(body) => encode(ROSTER, body),
+            Self::Routed(body) => encode(ROUTED, body),
+            Self::Neighbours(body) => encode(NEIGHBOURS, body),
+            Self::Topology(body) => encode(TOPOLOGY, body),
+            Self::HeldGrants(body) => encode(HELD_GRANTS, body),
+            Self::Channel(number, body) => [&[CHANNEL, *number], &body[..]].concat().into(),
+            Self::NewDisk(step) => raw(NEW_DISK, &[*step as u8]),
         }
     }
 
@@ -427,6 +501,22 @@ impl Frame {
             SETTINGS => Self::Settings(decode(kind, &bytes)?),
             DEPARTURES => Self::Departures(decode(kind, &bytes)?),
             REGISTRY_FORGET => Self::RegistryForget(decode(kind, &bytes)?),
+            WALL_CLOCK => Self::WallClock(bytes),
+            WARNINGS => Self::Warnings(bytes),
+            GRANT => Self::Grant(bytes),
+            ABSENT_ROUTES => Self::AbsentRoutes(bytes),
+            LEAF => Self::Leaf(bytes),
+            PERSONAL => Self::Personal(bytes),
+            WEBHOOKS => Self::Webhooks(bytes),
+            ROSTER => Self::Roster(decode(kind, &bytes)?),
+            ROUTED => Self::Routed(decode(kind, &bytes)?),
+            NEIGHBOURS => Self::Neighbours(decode(kind, &bytes)?),
+            TOPOLOGY => Self::Topology(decode(kind, &bytes)?),
+            HELD_GRANTS => Self::HeldGrants(decode(kind, &bytes)?),
+            CHANNEL if !bytes.is_empty() => Self::Channel(bytes.get_u8(), bytes),
+            NEW_DISK if !bytes.is_empty() => {
+                return Ok(NewDiskStep::ALL.get(usize::from(bytes[0])).copied().map(Self::NewDisk));
+            }
             RELAYED => {
                 let malformed = |detail: &str| WireError::Malformed { kind, detail: detail.into() };
                 Self::Relayed(Relayed::decode(bytes).map_err(malformed)?)
@@ -447,7 +537,7 @@ impl Frame {
     }
 }
 
-pub(super) fn encode(kind: u8, body: &impl Serialize) -> Bytes {
+fn encode(kind: u8, body: &impl Serialize) -> Bytes {
     postcard::to_extend(body, vec![kind])
         .expect("frames hold only what postcard can write, into memory that grows")
         .into()
@@ -471,7 +561,7 @@ where
     Ok((body, if rest.is_empty() { L::default() } else { decode(kind, rest)? }))
 }
 
-pub(super) fn decode<T: DeserializeOwned>(kind: u8, bytes: &[u8]) -> Result<T, WireError> {
+fn decode<T: DeserializeOwned>(kind: u8, bytes: &[u8]) -> Result<T, WireError> {
     match postcard::take_from_bytes(bytes) {
         Ok((body, _later_fields)) => Ok(body),
         Err(error) => Err(WireError::Malformed { kind, detail: error.to_string() }),

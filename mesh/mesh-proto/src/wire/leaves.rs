@@ -6,7 +6,7 @@ use verge_model::{NodeId, NodeKey};
 
 use super::frame::{
     ADMIN, BEGUN, HANDOVER, LOOKUP_ASK, LOOKUP_REPLY, REGISTRY_ACK, REGISTRY_PUT, SUPERSEDED,
-    TAKEN_OVER, TRAIL,
+    TAKEN_OVER, TRAIL, WEBHOOKS,
 };
 use crate::config::NodeInfo;
 use crate::leaves::choice::{Stance, Verdict};
@@ -24,7 +24,7 @@ pub(crate) enum Reach {
 
 /// What a server says of one node in a roster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Listing {
+pub struct Listing {
     pub(crate) node: NodeKey,
     /// `None` if the server does not know the node.
     pub(crate) info: Option<NodeInfo>,
@@ -44,7 +44,7 @@ pub(crate) struct Listing {
 
 /// How a leaf comes by its neighbours.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Neighbours {
+pub enum Neighbours {
     /// To a server, on each new link: the leaf takes so many.
     Wanted(u8),
     /// To the leaf, on each new link and when they change.
@@ -53,7 +53,7 @@ pub(crate) enum Neighbours {
 
 /// A node whose grant a leaf holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct HeldGrant {
+pub struct HeldGrant {
     pub(crate) node: NodeId,
     /// That of the settings which make it up.
     pub(crate) hash: u64,
@@ -61,12 +61,16 @@ pub(crate) struct HeldGrant {
 
 /// How units become leaves, and peers again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum TopologyFrame {
+pub enum TopologyFrame {
     /// On each new link, and when the verdict changes. Only a server's verdict counts.
     State {
+        /// The topology that the sender chooses.
         stance: Stance,
+        /// Whether the sender is a leaf.
         is_leaf: bool,
+        /// The version of `is_leaf`.
         version: u64,
+        /// The topology that the sender finds for the mesh.
         verdict: Verdict,
     },
     /// To a server, on each new link: the sender takes these units for leaves if it is none, and for peers if
@@ -75,18 +79,21 @@ pub(crate) enum TopologyFrame {
     /// To every peer: a unit is about to close its links for a change. A leaf's server answers when the leaf's
     /// messages have reached their nodes.
     Drain(u64),
+    /// The answer to `Drain`.
     Drained(u64),
     /// To a server: a former leaf holds its messages for this leaf. It answers when the leaf has taken its own.
     PassOn(NodeKey),
+    /// The answer to `PassOn`.
     PassedOn(NodeKey),
     /// On every lane, after the drain: hold this lane's QoS 0 messages for the next link. The answer takes the same lane.
     Pause(u64),
+    /// The answer to `Pause`.
     Paused(u64),
 }
 
 /// A frame that servers carry between two nodes without a link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Routed {
+pub struct Routed {
     pub(crate) from: NodeKey,
     pub(crate) to: NodeKey,
     /// How many servers have passed it on.
@@ -112,7 +119,6 @@ impl Routed {
 
 /// The first byte of an admin frame whose two ends authenticate each other. Servers carry no other, because they
 /// could name any sender.
-#[doc(hidden)]
 pub const TUNNELLED_ADMIN: u8 = 0x7f;
 
 /// Whether an encoded frame may be [`Routed`]: it needs no state of a link.
@@ -130,7 +136,7 @@ pub(crate) fn may_be_routed(frame: &[u8]) -> bool {
                     | SUPERSEDED
                     | BEGUN
                     | TAKEN_OVER
-                    | super::link_frame::WEBHOOKS,
+                    | WEBHOOKS,
                 ..
             ]
     )
@@ -139,14 +145,14 @@ pub(crate) fn may_be_routed(frame: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{LinkFrame, is_of_a_connect};
+    use crate::wire::{Frame, is_of_a_connect};
 
     #[test]
     fn a_full_stream_treats_a_routed_frame_like_the_one_inside() {
         let routed = |kind| {
             let (clock, frame) = (Bytes::from_static(b"clock"), Bytes::from(vec![kind]));
             let routed = Routed { from: NodeKey(1), to: NodeKey(u64::MAX), hops: 1, clock, frame };
-            is_of_a_connect(&<LinkFrame>::Routed(routed).encode())
+            is_of_a_connect(&Frame::Routed(routed).encode())
         };
         assert_eq!([LOOKUP_ASK, REGISTRY_PUT].map(routed), [true, false]);
     }

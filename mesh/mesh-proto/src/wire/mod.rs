@@ -2,35 +2,31 @@
 //!
 //! Bodies are postcard, except where a body is another protocol's bytes or a message: those follow
 //! raw, so that they are not copied twice. A frame of unknown kind is skipped and counted, and bytes
-//! after a known body are ignored: a later version may add both. New kinds are variants of
-//! `LinkFrame`, and new fields go into an `internal::trailer`.
+//! after a known body are ignored: a later version may add both. New fields go into a [`trailer`].
 
 mod departure;
 mod frame;
 mod hello;
 mod leaves;
-mod link_frame;
 mod registry;
 mod relayed;
 mod service;
 mod spare;
 mod sweep;
 mod trail;
+pub mod trailer;
 mod wills;
 
 pub use departure::Departure;
 pub use frame::{
-    FlushDone, Forward, ForwardAck, Frame, RouteAck, RouteChange, RouteChunk, RouteChunkAck,
-    RouteOps, RouteResync, WireError,
+    FlushDone, Forward, ForwardAck, Frame, NewDiskStep, RouteAck, RouteChange, RouteChunk,
+    RouteChunkAck, RouteOps, RouteResync, WireError,
 };
+pub(crate) use frame::{PACKED, PACKED_TRANSIENT, TEMPLATE};
 pub(crate) use hello::{Features, Mode};
 pub use hello::{Hello, Received, RouteHead};
-pub use leaves::TUNNELLED_ADMIN;
-pub(crate) use leaves::{
-    HeldGrant, Listing, Neighbours, Reach, Routed, TopologyFrame, may_be_routed,
-};
-pub(crate) use link_frame::{LinkFrame, NewDiskStep};
-pub(crate) use link_frame::{PACKED, PACKED_TRANSIENT, TEMPLATE};
+pub use leaves::{HeldGrant, Listing, Neighbours, Routed, TUNNELLED_ADMIN, TopologyFrame};
+pub(crate) use leaves::{Reach, may_be_routed};
 pub use registry::{
     Beginning, BucketDigests, BucketKeys, BucketTags, GroupDigests, LookupAsk, LookupReply,
     RegistryAck, RegistryForget, RegistryItem, RegistryPut, RepairEntries, RepairWants,

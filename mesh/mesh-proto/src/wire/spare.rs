@@ -8,10 +8,10 @@ use super::frame::{
     REGISTRY_FORGET, RELAYED, REPAIR_ENTRIES, REPAIR_WANTS, RETAINED, TAKEN_OVER, TRANSIENT,
 };
 use super::leaves::{Routed, TUNNELLED_ADMIN};
-use super::link_frame::{PACKED_TRANSIENT, ROUTED};
 use super::relayed::Relayed;
 use crate::crdt::retained::RetainedFrame;
 use crate::handover::HandoverFrame;
+use crate::wire::frame::{PACKED_TRANSIENT, ROUTED};
 
 /// Whether these bytes are a frame that is said again if it is not sent: keys, wants or values of a repair, or that
 /// an entry is forgotten, which the next repair finds missing again; or a step of a handover that is repeated.
@@ -35,14 +35,12 @@ pub fn is_of_a_connect(frame: &[u8]) -> bool {
 }
 
 /// Whether they are between the hubs of a leaf and its server, one of which may wait for the answer.
-#[doc(hidden)]
 #[must_use]
 pub fn is_of_a_leaf(frame: &[u8]) -> bool {
-    frame.first() == Some(&super::link_frame::LEAF)
+    frame.first() == Some(&crate::wire::frame::LEAF)
 }
 
 /// Whether they are an admin request or answer whose order does not matter: one of no tunnel or relayed link.
-#[doc(hidden)]
 #[must_use]
 pub fn is_unordered_admin(frame: &[u8]) -> bool {
     matches!(frame, [ADMIN, first, ..] if *first != TUNNELLED_ADMIN)

@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tempfile::TempDir;
 use tokio::time::timeout;
+use verge_mesh_proto::{Lane, LinkKind};
 use verge_model::{NodeId, NodeKey};
 
 use super::{LinkEvents, Links};
@@ -26,7 +27,6 @@ use crate::config::LinksConfig;
 use crate::event::LinkEvent;
 use crate::identity::{IdentityFiles, MeshIdentity};
 use crate::pki::{self, Validity};
-use crate::{Lane, LinkKind};
 
 const HANG: Duration = Duration::from_secs(60);
 const LANES: [Lane; 4] = [Lane::Safety, Lane::Control, Lane::Telemetry, Lane::Bulk];

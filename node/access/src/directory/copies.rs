@@ -1,4 +1,4 @@
-//! What a leaf knows of [personal settings](verge_model::internal::personal). Internal.
+//! What a leaf knows of [personal settings](verge_model::personal). Internal.
 //!
 //! A leaf cannot tell a missing entry from one that it has not fetched, and that one may deny. So no request
 //! is decided until all entries of its client are known.
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use verge_model::internal::personal::{CopyEvent, Group, Kind, Lease, SETTING_KEY_BYTES_MAX};
+use verge_model::personal::{CopyEvent, Group, Kind, Lease, SETTING_KEY_BYTES_MAX};
 
 use super::{Directory, User, from_json};
 use crate::Credential;
@@ -192,7 +192,6 @@ impl<'a> Need<'a> {
 
 impl Policy {
     /// What this policy needs to decide the requests of a client.
-    #[doc(hidden)]
     #[must_use]
     pub fn need_of<'a>(&self, name: Option<&'a str>, client_id: &'a str) -> Need<'a> {
         let has_rules = self.sources.iter().any(|source| matches!(source, Source::Builtin));

@@ -28,7 +28,6 @@ const NAMES: [&str; 3] = ["username", "clientid", "cert_common_name"];
 
 /// A filter that may be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Opening {
     /// With the mountpoint. `#` includes the topics that begin with `$`.
     pub filter: String,
@@ -53,7 +52,6 @@ pub enum Basis {
 
 /// What a client could read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Readable {
     /// By rules that are not wide.
     pub openings: Vec<Opening>,
@@ -73,7 +71,6 @@ pub struct Readable {
 
 /// What holds for all clients under one policy.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Survey {
     /// The filters of personal topics, with [`NAME`] for the level that holds the name.
     personal: Vec<String>,

@@ -14,13 +14,12 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use verge_access::policy::{Policy, Source};
-use verge_broker_core::internal::{ShardAction, ToShard};
+use verge_broker_core::mail::Mail;
 use verge_broker_core::shard::Shard;
-use verge_broker_core::shard::api::{
-    ConnId, ConnectionInfo, Mail, Output, ShardConfig, ShardIndex, Terms,
-};
+use verge_broker_core::shard::api::{ConnId, ConnectionInfo, Output, ShardConfig, Terms};
 use verge_broker_core::shared::NodeShared;
 use verge_broker_core::topic_policy::TopicRules;
+use verge_broker_types::ids::ShardIndex;
 use verge_model::{ClientKey, Millis, NodeId, Now, UnixMillis};
 use verge_mqtt_proto::{
     Ack, AckKind, Connect, ConnectProperties, DecodeLimits, Packet, PacketId, ProtocolVersion,
@@ -43,7 +42,7 @@ pub(crate) struct Client {
 pub(crate) struct Rig {
     shards: Vec<Shard>,
     shared: Arc<NodeShared>,
-    mail: VecDeque<(ShardIndex, ToShard)>,
+    mail: VecDeque<(ShardIndex, Mail)>,
     now: Now,
     next_conn: u64,
     /// PUBLISH packets above QoS 0 that clients have not answered.
@@ -200,7 +199,7 @@ impl Rig {
                 again |= self.turn(index);
             }
             while let Some((to, mail)) = self.mail.pop_front() {
-                self.shards[usize::from(to.0)].receive(mail, self.now);
+                self.shards[usize::from(to.0)].handle_mail(mail, self.now);
                 again = true;
             }
             if !again {
@@ -220,19 +219,11 @@ impl Rig {
             shard.handle_more(now);
         }
         shard.end_turn(now);
-        while let Some(action) = shard.poll_action() {
+        while let Some(output) = shard.poll_output() {
             again = true;
-            let output = match action {
-                ShardAction::Released(output) => output,
-                ShardAction::Mail(to, mail) => {
-                    self.mail.push_back((to, mail));
-                    continue;
-                }
-                ShardAction::Hub(_) => continue,
-            };
             match output {
                 Output::Commit { ticket, .. } => shard.handle_commit(ticket, Ok(()), now),
-                Output::Mail { to, mail } => self.mail.push_back((to, ToShard::Released(mail))),
+                Output::Mail { to, mail } => self.mail.push_back((to, mail)),
                 Output::ReadQueue(read) => {
                     shard.handle_mail(Mail::QueueRead(read.perform()), now);
                 }

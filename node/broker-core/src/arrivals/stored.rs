@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::RouteHead;
 use verge_mqtt_proto::TopicFilter;
-use verge_storage::internal::meta::ARRIVALS;
 use verge_storage::key::{KeyBuf, KeyRange};
+use verge_storage::meta::ARRIVALS;
 use verge_storage::store::SCAN_ROWS_MAX;
 use verge_storage::{Batch, Family, Op, Store, StoreError, StoreRows as _};
 
 use super::{Arrivals, Known};
-use crate::shard::api::SessionNo;
 
 /// Older segments of a session that may stay open for messages of nodes that are away. The registry
 /// has room for twice as many, and each costs a frame whenever the session moves. With more, the

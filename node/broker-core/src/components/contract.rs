@@ -1,18 +1,18 @@
 //! What the hub asks of a replicated component, and what it lends to it.
 
 use bytes::Bytes;
+use verge_broker_types::ids::ShardIndex;
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{Channel, LinkKind, MeshCore};
-use verge_model::internal::component::Status;
+use verge_model::component::Status;
 use verge_model::{Millis, NodeKey, Now};
 use verge_mqtt_proto::TopicFilter;
 use verge_storage::Batch;
-use verge_storage::internal::meta::Rows;
+use verge_storage::meta::Rows;
 
 use super::queues::QueueRows;
 use crate::custody::Part;
-use crate::mail::ToShard;
-use crate::shard::api::ShardIndex;
+use crate::mail::Mail;
 use crate::shared::NodeShared;
 
 /// The timeout of a component that has nothing to do.
@@ -123,8 +123,8 @@ pub(crate) struct Context<'a> {
 
 /// What the hub does for a component after the call, in order.
 pub(crate) enum Effect {
-    Mail(ShardIndex, ToShard),
-    MailAll(fn() -> ToShard),
+    Mail(ShardIndex, Mail),
+    MailAll(fn() -> Mail),
     /// Tell peers whether this node wants the route.
     Route(TopicFilter),
     /// Send a warning to the subscribers that lack it.

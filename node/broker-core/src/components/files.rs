@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use verge_mesh_proto::Channel;
 use verge_mesh_proto::settings::Setting;
-use verge_model::internal::component::Status;
+use verge_model::component::Status;
 use verge_model::{Millis, NodeKey};
-use verge_storage::internal::meta::Rows;
+use verge_storage::meta::Rows;
 
 use super::{Carrier, Component, Context, Inbound, NEVER, Peer};
 use crate::custody::Part;

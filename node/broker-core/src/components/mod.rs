@@ -11,9 +11,9 @@ mod warnings;
 
 use verge_mesh_proto::LinkKind;
 use verge_mesh_proto::settings::Setting;
-use verge_model::internal::component::Status;
+use verge_model::component::Status;
 use verge_model::{Millis, NodeKey, Role};
-use verge_storage::internal::meta::Rows;
+use verge_storage::meta::Rows;
 
 pub(crate) use self::contract::{Carrier, Component, Context, Effect, Inbound, NEVER, Peer};
 pub use self::files::FileHost;

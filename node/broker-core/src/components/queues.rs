@@ -5,21 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use verge_broker_types::message::message_from_record;
 use verge_mesh_proto::grants::Violation;
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{Channel, MeshCore};
-use verge_model::internal::component::Status;
+use verge_model::component::Status;
 use verge_model::{Class, Millis, NodeKey, Role, UnixMillis};
 use verge_queues::{Collected, Entry, Io, Output, Queues, Received};
-use verge_storage::internal::meta::{self, Rows};
+use verge_storage::meta::{self, Rows};
 use verge_storage::record::MessageRecord;
 
 use super::{Carrier, Component, Context, Effect, Inbound, NEVER, Peer};
 use crate::custody::Part;
 use crate::ledger::{DropReason, Opened, Settled};
-use crate::mail::ToShard;
-use crate::origin_check::{self};
-use crate::record::message_from_record;
+use crate::mail::Mail;
+use crate::origin_check;
 use crate::shard::shard_of_worker;
 use crate::shared::NodeShared;
 use crate::work_queues::{Declaration, QueueMail, groups_of};
@@ -134,7 +134,7 @@ impl WorkQueues {
         for Declaration { name, before, after } in declarations {
             let groups = before.iter().chain(&after).flat_map(|queue| groups_of(queue));
             cx.effects.extend(groups.cloned().map(Effect::Route));
-            cx.effects.push(Effect::MailAll(|| ToShard::QueuesChanged));
+            cx.effects.push(Effect::MailAll(|| Mail::QueuesChanged));
             match after {
                 Some(queue) => self.queues.declare(queue, &io),
                 None => self.queues.delete(&name, &mut io),
@@ -145,15 +145,13 @@ impl WorkQueues {
         for output in io.into_outputs() {
             match output {
                 Output::Send(peer, frame) => cx.core.send_on(peer, Channel::Queues, &frame),
-                Output::Offer(offer) => cx.effects.push(Effect::Mail(
-                    shard_of_worker(offer.worker),
-                    ToShard::Offer(offer.into()),
-                )),
+                Output::Offer(offer) => cx
+                    .effects
+                    .push(Effect::Mail(shard_of_worker(offer.worker), Mail::Offer(offer.into()))),
                 Output::Store(received) => {
                     cx.effects.push(Effect::Store(QueueRows::Received(received)))
                 }
                 Output::Ledger(entry, class, bytes) => enter(cx.shared, entry, class, bytes),
-                _ => {}
             }
         }
         result
@@ -295,7 +293,6 @@ fn enter(shared: &NodeShared, entry: Entry, class: Class, bytes: u32) {
         Entry::Dead | Entry::Forbidden => Settled::Dropped(DropReason::Refused),
         Entry::Damaged => Settled::Dropped(DropReason::Damaged),
         Entry::Discarded => Settled::Discarded,
-        _ => return,
     };
     held.messages[class as usize] -= 1;
     held.bytes[class as usize] -= u64::from(bytes);

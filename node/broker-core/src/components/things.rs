@@ -6,9 +6,9 @@ use std::time::Duration;
 use verge_mesh_proto::grants::Violation;
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{Channel, LinkKind, MeshCore};
-use verge_model::internal::component::Status;
+use verge_model::component::Status;
 use verge_model::{Millis, NodeKey, Role};
-use verge_storage::internal::meta::{self, Rows};
+use verge_storage::meta::{self, Rows};
 use verge_things::{Members, grant_topic};
 
 use super::{Carrier, Component, Context, Inbound, NEVER, Peer};

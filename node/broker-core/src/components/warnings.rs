@@ -1,16 +1,17 @@
 //! The repair and expiry of [warnings](verge_warnings).
 
+use verge_broker_types::message::message_to_record;
 use verge_mesh_proto::settings::Setting;
-use verge_model::internal::component::Status;
+use verge_model::component::Status;
 use verge_model::{Circle, Class, Millis, NodeKey};
-use verge_storage::internal::meta::{self, Rows};
+use verge_storage::meta::{self, Rows};
 use verge_warnings::legacy;
 use verge_warnings::record::{Record, encode};
 use verge_warnings::repair::{Output, Repair};
 
 use super::{Carrier, Component, Context, Effect, Inbound, NEVER, Peer};
 use crate::custody::Part;
-use crate::record::{ForwardRecord, message_to_record};
+use crate::record::ForwardRecord;
 use crate::router::ForwardTargets;
 use crate::shared::NodeShared;
 

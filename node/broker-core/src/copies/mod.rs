@@ -12,14 +12,14 @@
 //! were made here. [`hub::copies`](crate::hub) chooses the backup node, and tracks when its
 //! replicas are complete and what waits for them.
 
-pub(crate) mod damage;
+pub mod damage;
 pub mod record;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-pub use verge_broker_types::options::Copying;
+use verge_broker_types::options::Copying;
 use verge_model::{Class, NodeKey};
 use verge_storage::key::{CopiedLog, Key as _, KeyRange, MetaKey};
 use verge_storage::promise::Promise;

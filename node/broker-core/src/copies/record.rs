@@ -10,14 +10,13 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes};
+use verge_broker_types::message::BadRecord;
 use verge_model::Class;
 use verge_storage::key::{CopiedKey, CopiedLog, CopyKey, Key as _, KeyBuf, LinkInKey, MessageKey};
 use verge_storage::record::{
     Held, OpenRecord, QueueRecord, Record as _, SessionRecord, StoredMessage,
 };
 use verge_storage::{Batch, Family, Op};
-
-use crate::record::BadRecord;
 
 /// Version of the encoding.
 const VERSION: u8 = 1;

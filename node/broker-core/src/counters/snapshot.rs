@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use verge_broker_types::report::Metric;
 use verge_model::Class;
-
-use super::Metric;
 
 /// Counts at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use verge_broker_types::filter::EXCLUSIVE_PREFIX;
+use verge_broker_types::ids::SessionNo;
 
-use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts};
+use crate::router::parts::FilterParts;
 use crate::router::presence::Presence;
-use crate::shard::api::SessionNo;
 
 /// A client's hold on a filter.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

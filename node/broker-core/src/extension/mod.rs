@@ -17,25 +17,17 @@ pub mod counts;
 pub mod delayed;
 pub mod exclusive;
 
-/// Routing of ETSI messages by their own positions.
-pub mod v2x {
-    pub use verge_warnings::v2x::{Counted, SignedTopics, V2x, Verification};
-}
+use verge_broker_types::auto_subscribe::AutoSubscription;
+use verge_broker_types::events::EventSettings;
+use verge_broker_types::queue::QueueSettings;
+use verge_broker_types::rewrite::Rewrites;
+use verge_broker_types::session_rule::SessionRules;
+use verge_broker_types::topic_metrics::TopicMetrics;
+use verge_warnings::v2x::V2x;
 
-pub use verge_broker_types::{
-    auto_subscribe, events, queue, rewrite, session_rule, template, topic_metrics,
-};
-
-pub use self::auto_subscribe::AutoSubscription;
 pub use self::counts::ExtensionCounts;
 pub use self::delayed::DelayedBounds;
-pub use self::events::{EventKind, EventSettings};
 pub use self::exclusive::ExclusiveFilters;
-pub use self::queue::{QueuePolicy, QueueSettings};
-pub use self::rewrite::{RewriteAction, RewriteRule, Rewrites};
-pub use self::session_rule::{SessionRule, SessionRules};
-pub use self::topic_metrics::TopicMetrics;
-pub use self::v2x::V2x;
 
 /// The extensions of a node, shared by its threads.
 #[derive(Debug, Default)]

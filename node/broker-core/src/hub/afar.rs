@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::crdt::retained::Version;
 use verge_mesh_proto::{NodeInfo, RouteHead};
 use verge_model::{Class, MessageId, Mutation, NodeKey, Now};
@@ -22,13 +23,13 @@ use verge_storage::key::{CopiedLog, LinkInKey};
 
 use super::{Custody, Hub};
 use crate::debts;
+use crate::hub::HubOutput;
 use crate::leaves::{Lent, Onward, drop_served};
-use crate::mail::{HubAction, ToShard};
+use crate::mail::Mail;
 use crate::origin_check::{self, Accepted};
 use crate::planner::{FromLeaf, Plan};
 use crate::record::{ForwardRecord, message_from_afar};
 use crate::router::{ForwardTargets, Origin};
-use crate::shard::api::SessionNo;
 
 /// The sessions whose deliveries go through a segment that they left at this node, with that segment.
 type Detours = BTreeMap<SessionNo, SessionNo>;
@@ -301,7 +302,10 @@ fn tell_losses(hub: &mut Hub, plan: &mut Plan, count: Option<u64>) {
         debts::delete_delivery(&delivery, &mut hub.batch);
         let is_owed = delivery.share.is_none() && delivery.qos != QoS::AtMostOnce;
         if let Some(count) = count.filter(|_| is_owed) {
-            hub.outputs.push_back(HubAction::Mail(shard, ToShard::Lost(delivery.session, count)));
+            hub.outputs.push_back(HubOutput::Mail {
+                to: shard,
+                mail: Mail::Lost(delivery.session, count),
+            });
         }
     }
 }

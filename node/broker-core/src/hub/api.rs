@@ -3,11 +3,13 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use verge_broker_types::ids::ShardIndex;
 use verge_mesh_proto::{Lane, LinkKind, NodeInfo, RegistryEntry};
 use verge_model::{Class, Incarnation, NodeId, NodeKey};
 use verge_storage::{Batch, Promise};
 
-use crate::shard::api::{Mail, ShardIndex, Ticket};
+use crate::mail::Mail;
+use crate::shard::api::Ticket;
 
 /// What a driver does for the hub, in this order.
 pub enum HubOutput {
@@ -135,6 +137,15 @@ pub enum HubOutput {
         complete: bool,
         /// The homes.
         homes: Vec<NodeKey>,
+    },
+    /// Give this node's webhooks a frame of another's.
+    Webhooks(NodeKey, Bytes),
+    /// An indirect bulk link is established or has ended. A driver sees direct ones by itself.
+    IndirectLink {
+        /// Its far end.
+        peer: NodeKey,
+        /// Which of the two.
+        is_up: bool,
     },
     /// A node came up, or changed what it says of itself.
     MemberUp(NodeInfo),

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::ShardIndex;
 use verge_model::{Millis, NodeKey, Now, Role};
 
 use super::Hub;
 use crate::catch_up::{CatchUp, Freshness};
-use crate::mail::{HubAction, ToShard};
-use crate::shard::api::ShardIndex;
+use crate::hub::HubOutput;
+use crate::mail::Mail;
 
 /// How often shards are asked whether the sessions of an earlier disk are back.
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -44,7 +45,6 @@ fn freshness(before: Freshness, sources: impl Iterator<Item = bool>) -> Freshnes
 
 impl Hub {
     /// The same hub, which is behind until it has the settings of one of these nodes.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_issuers(mut self, issuers: Vec<NodeKey>) -> Self {
         let has_others = issuers.iter().any(|it| *it != self.shared.node);
@@ -57,7 +57,6 @@ impl Hub {
     }
 
     /// The same hub, whose node [keeps its messages](crate::unrouted) until it knows its mesh's routes.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaiting_routes(mut self) -> Self {
         let is_leaf = self.shared.leaves.is_leaf();
@@ -92,12 +91,11 @@ impl Hub {
             let messages = self.shared.unrouted.messages();
             tracing::info!(messages, "forwarding what was accepted before the routes were known");
         }
-        let tell = |to| HubAction::Mail(ShardIndex(to), ToShard::RoutesKnown);
+        let tell = |to| HubOutput::Mail { to: ShardIndex(to), mail: Mail::RoutesKnown };
         self.outputs.extend((0..self.config.shards).map(tell));
     }
 
     /// All settings that [`Self::poll_setting`] has returned are in force.
-    #[doc(hidden)]
     pub fn note_settings_applied(&mut self) {
         let Self { core, shared, progress: Progress { issuers, state, .. }, .. } = self;
         let before = *state;
@@ -140,7 +138,7 @@ impl Hub {
             self.progress.rounds += 1;
             self.progress.is_complete =
                 self.progress.rounds > ROUNDS_MIN && self.core.has_all_offers(now.mono);
-            let ask = |to| HubAction::Mail(ShardIndex(to), ToShard::ClaimOwnSessions);
+            let ask = |to| HubOutput::Mail { to: ShardIndex(to), mail: Mail::ClaimOwnSessions };
             self.outputs.extend((0..self.config.shards).map(ask));
         }
     }

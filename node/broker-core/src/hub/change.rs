@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use verge_broker_types::ids::ShardIndex;
 use verge_mesh_proto::LinkKind;
 use verge_model::{Class, Millis, Now};
 use verge_storage::Promise;
@@ -13,8 +14,9 @@ use verge_storage::Promise;
 use super::Hub;
 use super::leaves::Part;
 use super::neighbours::Lending;
-use crate::mail::{HubAction, ToShard};
-use crate::shard::api::{ShardIndex, Ticket};
+use crate::hub::HubOutput;
+use crate::mail::Mail;
+use crate::shard::api::Ticket;
 
 /// How often a unit looks whether it can go on, if nothing else wakes it.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -248,7 +250,7 @@ impl Hub {
         self.shared.leaves.set_holds_qos0(until.is_some());
         self.shared.router.changed();
         if was_held && until.is_none() {
-            let tell = |to| HubAction::Mail(ShardIndex(to), ToShard::ReleaseQos0);
+            let tell = |to| HubOutput::Mail { to: ShardIndex(to), mail: Mail::ReleaseQos0 };
             self.outputs.extend((0..self.config.shards).map(tell));
         }
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use verge_broker_types::ids::ShardIndex;
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{Channel, ChannelEvent, LinkKind};
 use verge_model::Now;
@@ -11,15 +12,13 @@ use verge_storage::Promise;
 use super::Hub;
 use crate::components::queues::QueueRows;
 use crate::components::{Carrier, Components, Context, Effect, FileHost, Inbound, Report};
-use crate::mail::HubAction;
+use crate::hub::HubOutput;
 use crate::planner::Plan;
 use crate::router::ForwardTargets;
-use crate::shard::api::ShardIndex;
 use crate::work_queues::groups_of;
 
 impl Hub {
     /// The same hub, with files for updates.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_file_host(mut self, host: Arc<dyn FileHost>) -> Self {
         self.components.files.host = Some(host);
@@ -27,7 +26,6 @@ impl Hub {
     }
 
     /// What each component holds for others, and whether it has caught up.
-    #[doc(hidden)]
     #[must_use]
     pub fn component_reports(&self) -> Vec<Report> {
         self.components.reports(&self.shared)
@@ -41,8 +39,7 @@ impl Hub {
     }
 
     /// The next change in what this leaf knows of users and their rules.
-    #[doc(hidden)]
-    pub fn poll_copy(&mut self) -> Option<verge_model::internal::personal::CopyEvent> {
+    pub fn poll_copy(&mut self) -> Option<verge_model::personal::CopyEvent> {
         self.core.poll_copy()
     }
 
@@ -60,9 +57,6 @@ impl Hub {
 
     #[inline(never)]
     pub(super) fn take_channel_event(&mut self, event: ChannelEvent, now: Now) {
-        if !matches!(event, ChannelEvent::Frame(_, channel, _) if channel != Channel::Files) {
-            self.file_sink.iter_mut().for_each(|sink| sink(&event, &self.core));
-        }
         if let ChannelEvent::Up(peer) | ChannelEvent::Down(peer) = event {
             self.review_reports_to(peer, now);
         } else if let ChannelEvent::Frame(peer, Channel::Custody, body) = &event {
@@ -80,7 +74,6 @@ impl Hub {
             ChannelEvent::Frame(peer, channel, body) => {
                 all.handle_frame(Carrier::Channel(channel), &Inbound::new(peer, body), cx)
             }
-            _ => {}
         });
     }
 
@@ -109,10 +102,11 @@ impl Hub {
 
     fn carry_out(&mut self, effect: Effect, now: Now) {
         match effect {
-            Effect::Mail(to, mail) => self.outputs.push_back(HubAction::Mail(to, mail)),
-            Effect::MailAll(mail) => self
-                .outputs
-                .extend((0..self.config.shards).map(|to| HubAction::Mail(ShardIndex(to), mail()))),
+            Effect::Mail(to, mail) => self.outputs.push_back(HubOutput::Mail { to, mail }),
+            Effect::MailAll(mail) => self.outputs.extend(
+                (0..self.config.shards)
+                    .map(|to| HubOutput::Mail { to: ShardIndex(to), mail: mail() }),
+            ),
             Effect::Route(filter) => self.announce_route(&filter, now),
             Effect::Announce(change) => {
                 let mut plan = Plan::default();

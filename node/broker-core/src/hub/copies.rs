@@ -19,8 +19,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use verge_mesh_proto::Lane;
-use verge_mesh_proto::NodeInfo;
+use verge_mesh_proto::{Lane, NodeInfo};
 use verge_model::{Class, Millis, Mutation, NodeKey, Now};
 use verge_storage::key::{CopiedLog, KeyRange};
 use verge_storage::store::SCAN_ROWS_MAX;
@@ -29,7 +28,8 @@ use verge_storage::{Batch, Family, LogKey};
 use super::Hub;
 use crate::copies;
 use crate::copies::record::{self, CopyWriter};
-use crate::shard::api::{CopyMail, CopySaid, Mail};
+use crate::mail::Mail;
+use crate::shard::api::{CopyMail, CopySaid};
 
 /// How often it is looked whether there is a buddy, and a living one.
 const WATCH_PERIOD: Duration = Duration::from_millis(500);

@@ -6,7 +6,7 @@ use verge_mesh_proto::LinkKind;
 use verge_model::{Millis, Now, Role};
 
 use super::Hub;
-use crate::shard::api::Mail;
+use crate::mail::Mail;
 
 /// The other nodes of the region, or those of one role.
 #[derive(Debug, Default, Clone, Copy)]

@@ -3,16 +3,16 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use verge_broker_types::ids::ShardIndex;
 use verge_mesh_proto::handover::HandoverFrame;
 use verge_mesh_proto::{LinkKind, Output as CoreOutput};
 use verge_model::{Mutation, NodeKey, Now};
 use verge_storage::LogKey;
 
 use super::{Hub, HubOutput};
-use crate::mail::HubAction;
+use crate::mail::Mail;
 use crate::rules::input::Raised;
-use crate::shard::api::ShardIndex;
-use crate::shard::api::{Mail, Ticket, WillMail};
+use crate::shard::api::{Ticket, WillMail};
 
 impl Hub {
     /// Takes what the core has to say.
@@ -100,7 +100,7 @@ impl Hub {
                     false => self.unlinked(peer, now),
                 },
                 CoreOutput::Relayed { peer, kind: LinkKind::Bulk, up } => {
-                    self.outputs.push_back(HubAction::IndirectLink { peer, is_up: up });
+                    self.outputs.push_back(HubOutput::IndirectLink { peer, is_up: up });
                 }
                 CoreOutput::RegionRoutes { region, added, removed } => {
                     self.promise_routes(&added);

@@ -14,8 +14,9 @@ use verge_model::{ClientKey, Millis, NodeKey, Now, Role};
 
 use super::Hub;
 use crate::extension::exclusive::Claim;
+use crate::hub::HubOutput;
 use crate::leases::frame::Answer;
-use crate::mail::{HubAction, ToShard};
+use crate::mail::Mail;
 
 /// How long a granted filter is reserved for a claim that has not arrived.
 const RESERVED_FOR: Duration = Duration::from_secs(3);
@@ -168,7 +169,7 @@ fn decide(hub: &mut Hub, asker: NodeKey, request: Request, now: Now) -> Answer {
 
 fn tell_shard(hub: &mut Hub, answer: Answer) {
     let shard = hub.shard_of(&answer.client);
-    hub.outputs.push_back(HubAction::Mail(shard, ToShard::Exclusive(Box::new(answer))));
+    hub.outputs.push_back(HubOutput::Mail { to: shard, mail: Mail::Exclusive(Box::new(answer)) });
 }
 
 fn send(hub: &mut Hub, to: NodeKey, frame: &Frame) {

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::crdt::retained::Version;
 use verge_model::{NodeKey, Now};
 use verge_mqtt_proto::TopicName;
@@ -13,7 +14,6 @@ use crate::leaves::LeafFrame;
 use crate::leaves::fetches::{FETCH_BYTES, ITEM_BYTES};
 use crate::leaves::frame::{Fetch, Fetched, Key, Listed};
 use crate::retained::RetainedValue;
-use crate::shard::api::SessionNo;
 
 /// Most values that are looked at for one filter at a time.
 const PAGE: usize = 512;

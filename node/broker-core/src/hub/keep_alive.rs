@@ -14,13 +14,14 @@ use std::time::Duration;
 
 use rustc_hash::FxHashSet;
 use serde::{Deserialize, Serialize};
+use verge_broker_types::ids::ShardIndex;
 use verge_mesh_proto::Channel;
 use verge_model::{Millis, NodeKey, Now};
 
 use super::Hub;
+use crate::hub::HubOutput;
 use crate::keep_alive::{BULK_ENTRIES_MAX, BULK_TOPIC, Bulk, KeepAliveMail, ReturnPath, hash_of};
-use crate::mail::{HubAction, ToShard};
-use crate::shard::api::ShardIndex;
+use crate::mail::Mail;
 
 /// How long answers are waited for, and to how many bulk forms.
 const BULK_ANSWER_WAIT: Duration = Duration::from_secs(5);
@@ -170,8 +171,8 @@ impl Hub {
 
     fn spread_bulk(&mut self, path: &ReturnPath, bulk: &Arc<Bulk>) {
         for shard in (0..self.config.shards).filter(|_| self.shared.keep_alives.is_on()) {
-            let mail = ToShard::KeepAlives(path.clone(), Arc::clone(bulk));
-            self.outputs.push_back(HubAction::Mail(ShardIndex(shard), mail));
+            let mail = Mail::KeepAlives(path.clone(), Arc::clone(bulk));
+            self.outputs.push_back(HubOutput::Mail { to: ShardIndex(shard), mail });
         }
         let readers = Vec::from_iter(self.directory.readers()).into_iter();
         let peers: Vec<NodeKey> = match (self.shared.leaves.is_leaf(), &path.nodes[..]) {

@@ -4,6 +4,8 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::message::message_to_record;
 use verge_mesh_proto::{LinkKind, RouteHead};
 use verge_model::Now;
 use verge_mqtt_proto::message::Message;
@@ -13,9 +15,7 @@ use super::Hub;
 use super::deferred::Found;
 use super::leaves::Part;
 use crate::planner::Plan;
-use crate::record::message_to_record;
 use crate::retained::Learnt;
-use crate::shard::api::SessionNo;
 
 /// Most deferred values that are taken in one turn.
 const TAKEN_AT_ONCE: usize = 256;

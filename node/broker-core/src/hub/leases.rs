@@ -10,11 +10,12 @@ use verge_model::{Class, ClientKey, Millis, NodeKey, Now};
 use verge_mqtt_proto::TopicFilter;
 
 use super::Hub;
+use crate::hub::HubOutput;
 use crate::leases::frame::{Change, LeaseFrame, Question};
 use crate::leases::sweep::Sweep;
 use crate::leases::{Elsewhere, Ends, Facts, Output, Screening};
 use crate::leaves::LeafFrame;
-use crate::mail::{HubAction, LeaseMail, ToShard};
+use crate::mail::{LeaseMail, Mail};
 use crate::planner::{Moved, MovedMessage};
 use crate::record::{ForwardRecord, message_from_afar};
 use crate::shared::NodeShared;
@@ -139,7 +140,8 @@ impl Hub {
 
     fn mail_lease(&mut self, client: ClientKey, mail: LeaseMail) {
         let shard = self.shard_of(&client);
-        self.outputs.push_back(HubAction::Mail(shard, ToShard::Lease(Box::new(client), mail)));
+        self.outputs
+            .push_back(HubOutput::Mail { to: shard, mail: Mail::Lease(Box::new(client), mail) });
     }
 }
 

@@ -3,18 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use verge_mesh_proto::internal::{BEYOND, ContactEvent};
-use verge_mesh_proto::{LinkKind, MeshCore};
+use verge_broker_types::ids::{SessionNo, ShardIndex};
+use verge_mesh_proto::regions::BEYOND;
+use verge_mesh_proto::{ContactEvent, LinkKind, MeshCore};
 use verge_model::{Millis, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{QoS, TopicFilter, TopicName};
 
 use super::Hub;
+use crate::hub::HubOutput;
 use crate::leaves::fetches::Fetches;
 use crate::leaves::frame::Fetch;
 use crate::leaves::{Advice, Advised, Advisor, LeafFrame, LeafGroups, Pins};
-use crate::mail::{HubAction, ToShard};
-use crate::shard::api::{Mail, SessionNo, ShardIndex};
+use crate::mail::Mail;
 use crate::shared::NodeShared;
 
 #[derive(Debug)]
@@ -162,7 +163,8 @@ impl Hub {
                 self.shared.peer_clocks.forget(node);
                 self.forget_entry(node);
                 self.refresh_peers();
-                let tell = |to| HubAction::Mail(ShardIndex(to), ToShard::ContactDropped(node));
+                let tell =
+                    |to| HubOutput::Mail { to: ShardIndex(to), mail: Mail::ContactDropped(node) };
                 self.outputs.extend((0..self.config.shards).map(tell));
             }
         }
@@ -173,7 +175,9 @@ impl Hub {
             return self.change.hold_fence(shard, ticket);
         }
         let Part::Leaf(leaf) = &mut self.part else {
-            return self.outputs.push_back(HubAction::Mail(shard, ToShard::FencePassed(ticket)));
+            return self
+                .outputs
+                .push_back(HubOutput::Mail { to: shard, mail: Mail::FencePassed(ticket) });
         };
         let round = self.core.ask_fence();
         leaf.fences.retain(|fence| (fence.round, fence.shard) != (round, shard));
@@ -294,10 +298,10 @@ impl Hub {
                 while let Some(fence) = leaf.fences.pop_front_if(|it| {
                     it.round <= core.fences_passed() && leaf.fetches.is_done(it.fetch)
                 }) {
-                    outputs.push_back(HubAction::Mail(
-                        fence.shard,
-                        ToShard::FencePassed(fence.ticket),
-                    ));
+                    outputs.push_back(HubOutput::Mail {
+                        to: fence.shard,
+                        mail: Mail::FencePassed(fence.ticket),
+                    });
                 }
             }
             Part::Server(server) => {

@@ -7,7 +7,7 @@ use verge_mesh_proto::LinkKind;
 use verge_model::{Millis, Mutation, NodeId, NodeKey, Now};
 
 use super::Hub;
-use crate::shard::api::Mail;
+use crate::mail::Mail;
 
 impl Hub {
     /// A link came up.

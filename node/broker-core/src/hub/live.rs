@@ -107,7 +107,6 @@ impl Hub {
 
     /// Takes the open batch if it only trims logs, for a driver that lets it join another commit. It must keep its
     /// place among the hub's batches, and may be lost.
-    #[doc(hidden)]
     pub fn take_trims(&mut self) -> Option<Batch> {
         // A session replica is told of trims.
         let is_free = self.durable.is_empty() && self.shared.copies.buddy().is_none();

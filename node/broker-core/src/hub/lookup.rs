@@ -1,12 +1,14 @@
 //! Session lookups: tracks who asked for a session's owner, and answers them.
 
+use verge_broker_types::ids::ShardIndex;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::{LinkKind, LookupAnswer};
 use verge_model::{ClientKey, NodeKey};
 
 use super::Hub;
 use super::api::HubOutput;
-use crate::shard::api::{Answered, Mail, ShardIndex};
+use crate::mail::Mail;
+use crate::shard::api::Answered;
 
 /// Who wants to know who owns a session.
 #[derive(Debug, Clone, Copy)]

@@ -1,15 +1,15 @@
 //! The view of other nodes that a node's threads share.
 
 use bytes::Bytes;
-use verge_mesh_proto::internal::BEYOND;
+use verge_mesh_proto::regions::BEYOND;
 use verge_mesh_proto::{Addresses, LinkKind, NodeInfo, Service};
 use verge_model::{Class, NodeKey, Now, Point, Role};
 
 use super::{Hub, HubOutput};
 use crate::ledger::{DropReason, Opened, Settled};
 use crate::loss_notices::Cut;
+use crate::mail::Mail;
 use crate::places::Place;
-use crate::shard::api::Mail;
 use crate::shared::NodeShared;
 
 /// Rows of a backlog that were read before any peer told its time, which each link does at once.

@@ -33,7 +33,7 @@ mod lookup;
 mod members;
 mod neighbours;
 mod repair;
-pub(crate) mod reports;
+pub mod reports;
 pub(crate) mod restate;
 mod routes;
 mod second_copies;
@@ -49,7 +49,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use verge_mesh_proto::internal::BEYOND;
+use verge_broker_types::ids::ShardIndex;
+use verge_mesh_proto::regions::BEYOND;
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{Lane, LinkKind, MeshCore};
 use verge_model::{Class, ClientKey, Millis, NodeKey, Now};
@@ -73,10 +74,9 @@ use crate::copies::Elsewhere;
 use crate::full_routes::OwnMarkers;
 use crate::late;
 use crate::ledger::Qos0Drop;
-use crate::mail::{Actions, HubAction, ToHub};
+use crate::mail::{HubMail, Mail};
 use crate::planner::Planner;
-pub use crate::released::ChannelSink;
-use crate::shard::api::{Delivery, HubMail, Mail, ShardIndex, Ticket, WillSaid};
+use crate::shard::api::{Delivery, Ticket, WillSaid};
 use crate::shared::NodeShared;
 
 /// Bounds of a hub.
@@ -128,8 +128,6 @@ pub struct Hub {
     lending: Option<Box<neighbours::Lending>>,
     /// Only after a change of the region.
     second_copies: Option<second_copies::SecondCopies>,
-    /// Set only by a driver of the released interface.
-    pub(crate) file_sink: Option<ChannelSink>,
     /// Shards that have not passed the core's barrier, and this hub if it has not.
     barrier: u16,
     /// The batch whose end lets this hub pass.
@@ -137,7 +135,7 @@ pub struct Hub {
     /// The head of its routes as shards were last told it.
     shared_head: verge_mesh_proto::RouteHead,
     deliveries: Vec<Vec<Delivery>>,
-    outputs: Actions<HubAction>,
+    outputs: VecDeque<HubOutput>,
 }
 
 /// A place in a log of another node: its log id, class and sequence.
@@ -187,11 +185,10 @@ impl Hub {
             bulk_forms: <_>::default(),
             progress: <_>::default(),
             cut_off: cut_off::Review::First,
-            file_sink: None,
             barrier: 0,
             own_barrier: None,
             shared_head: <_>::default(),
-            outputs: Actions::new(),
+            outputs: VecDeque::new(),
         };
         stored_coverage::restore(&this.shared.places, this.shared.store());
         this.take_part();
@@ -238,7 +235,7 @@ impl Hub {
             self.take_leaf_frame(peer, &body, now);
         }
         if let Some((from, body)) = self.core.poll_for_webhooks() {
-            self.outputs.push_back(crate::mail::HubAction::Webhooks(from, body));
+            self.outputs.push_back(crate::hub::HubOutput::Webhooks(from, body));
         }
         if let Some((peer, frame)) = self.core.poll_warnings() {
             let frame = Inbound::new(peer, frame);
@@ -254,48 +251,17 @@ impl Hub {
     }
 
     /// Mail from a shard or a component's thread.
-    #[doc(hidden)]
-    pub fn receive(&mut self, mail: ToHub, now: Now) {
+    pub fn handle_mail(&mut self, mail: HubMail, now: Now) {
         self.core.watch_wall_clock(now);
         if self.shared.leases.holdings.has_news() {
             self.tell_leases(now);
         }
         match mail {
-            ToHub::Leases => {}
-            ToHub::Policy => self.follow_rights(now),
-            ToHub::Question(server, question) => self.ask_server(server, *question),
-            ToHub::Exclusive(request) => exclusive::ask(self, *request, now),
-            ToHub::Claim(claim) => exclusive::announce(self, &claim, now),
-            ToHub::Released(mail) => self.receive_released(mail, now),
-            ToHub::Queues(mail) => {
-                self.with_components(now, |all, cx| all.queues.handle_mail(mail, cx))
-            }
-            ToHub::QueueFull(no, markers) => {
-                self.full.set(no, markers).iter().for_each(|marker| self.announce_full(marker, now))
-            }
-            ToHub::UnclaimedSessions(count) => self.note_unclaimed(count, now),
-            ToHub::Fence { shard, ticket } => self.ask_fence(shard, ticket),
-            ToHub::Beginnings { server, sessions } => self.core.tell_beginnings(server, &sessions),
-            ToHub::Subscribed { session, filters } => self.part.note_subscribed(session, &filters),
-            ToHub::Topology(chosen) => self.core.choose_topology(chosen),
-            ToHub::WantSettings(keys) => self.core.want_settings(&keys),
-            ToHub::Advertise => self.advertise(),
-            ToHub::Coverage => {
-                self.directory.coverage.handle_need();
-                self.coverage_timeout(now);
-            }
-            ToHub::Locate(at) => self.locate(at),
-            ToHub::KeepAlive(mail) => self.take_keep_alive_mail(mail, now),
-            ToHub::Webhooks(to, body) => self.core.send_to_webhooks(to, &body),
-            ToHub::DropOldest(cut) => members::drop_oldest(self, *cut),
-            ToHub::Inspect(ask) => ask(self),
-            ToHub::Send(to, channel, frame) => self.core.send_on(to, channel, &frame),
-        }
-        self.drain(now);
-    }
-
-    fn receive_released(&mut self, mail: HubMail, now: Now) {
-        match mail {
+            HubMail::Leases => {}
+            HubMail::Policy => self.follow_rights(now),
+            HubMail::Question(server, question) => self.ask_server(server, *question),
+            HubMail::Exclusive(request) => exclusive::ask(self, *request, now),
+            HubMail::Claim(claim) => exclusive::announce(self, &claim, now),
             // The edges of two shards may come in either order; what holds now is in the router.
             HubMail::AddRoute(filter) | HubMail::RemoveRoute(filter) => {
                 self.announce_route(&filter, now)
@@ -342,7 +308,35 @@ impl Hub {
                     self.send_transient(to, class, record);
                 }
             }
+            HubMail::Queues(mail) => {
+                self.with_components(now, |all, cx| all.queues.handle_mail(mail, cx))
+            }
+            HubMail::QueueFull(no, markers) => {
+                self.full.set(no, markers).iter().for_each(|marker| self.announce_full(marker, now))
+            }
+            HubMail::UnclaimedSessions(count) => self.note_unclaimed(count, now),
+            HubMail::Fence { shard, ticket } => self.ask_fence(shard, ticket),
+            HubMail::Beginnings { server, sessions } => {
+                self.core.tell_beginnings(server, &sessions)
+            }
+            HubMail::Subscribed { session, filters } => {
+                self.part.note_subscribed(session, &filters)
+            }
+            HubMail::Topology(chosen) => self.core.choose_topology(chosen),
+            HubMail::WantSettings(keys) => self.core.want_settings(&keys),
+            HubMail::Advertise => self.advertise(),
+            HubMail::Coverage => {
+                self.directory.coverage.handle_need();
+                self.coverage_timeout(now);
+            }
+            HubMail::Locate(at) => self.locate(at),
+            HubMail::KeepAlive(mail) => self.take_keep_alive_mail(mail, now),
+            HubMail::Webhooks(to, body) => self.core.send_to_webhooks(to, &body),
+            HubMail::DropOldest(cut) => members::drop_oldest(self, *cut),
+            HubMail::Inspect(ask) => ask(self),
+            HubMail::Send(to, channel, frame) => self.core.send_on(to, channel, &frame),
         }
+        self.drain(now);
     }
 
     /// Rows were added to logs: of this hub's batches or of a shard's.
@@ -527,8 +521,7 @@ impl Hub {
     }
 
     /// The next thing for the driver to do, in order.
-    #[doc(hidden)]
-    pub fn poll_action(&mut self) -> Option<HubAction> {
+    pub fn poll_output(&mut self) -> Option<HubOutput> {
         self.outputs.pop_front()
     }
 

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use verge_mesh_proto::internal::{BEYOND, NeighbourAsk};
-use verge_mesh_proto::{LinkKind, MeshCore, RegistryEntry};
+use verge_broker_types::message::message_from_record;
+use verge_mesh_proto::regions::BEYOND;
+use verge_mesh_proto::{LinkKind, MeshCore, NeighbourAsk, RegistryEntry};
 use verge_model::{Class, Extent, Millis, NodeKey, Now};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -20,7 +21,7 @@ use crate::leaves::receipts::{self, Receipt, Receipts};
 use crate::leaves::{LeafFrame, Lent, Onward, Served};
 use crate::ledger::Qos0Drop;
 use crate::planner::Plan;
-use crate::record::{ForwardRecord, message_from_record};
+use crate::record::ForwardRecord;
 use crate::router::ForwardTargets;
 use crate::shared::NodeShared;
 

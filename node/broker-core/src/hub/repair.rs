@@ -11,18 +11,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use verge_mesh_proto::LinkKind;
+use verge_broker_types::message::message_from_record;
 use verge_mesh_proto::crdt::retained::{
     GROUPS_PER_ROUND, KEYS_PER_FRAME, RetainedFrame, SentValue, Version, hashes_of,
 };
-use verge_mesh_proto::{REPAIR_FRAME_BYTES, REPAIR_PERIOD};
+use verge_mesh_proto::{LinkKind, REPAIR_FRAME_BYTES, REPAIR_PERIOD};
 use verge_model::{Millis, NodeKey, Now, Reach};
 use verge_mqtt_proto::TopicName;
 use verge_storage::record::{Record, RetainedRecord};
 
 use super::Hub;
 use super::deferred::Found;
-use crate::record::message_from_record;
 use crate::retained::{RetainedValue, With};
 
 /// Most peers compared with in one period. One frame of some 60 bytes each, if nothing differs:

@@ -10,9 +10,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use verge_mesh_proto::{Channel, LinkKind};
 use verge_model::{Class, Millis, NodeKey, Now, Role};
-use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
-use verge_storage::{Family, LogKey, Op, StoreError};
+use verge_storage::{Family, LogKey, Op, StoreError, meta};
 
 use super::Hub;
 use crate::custody::{Bound, Holdings, Part};
@@ -85,7 +84,6 @@ fn key_of(node: NodeKey) -> KeyBuf {
 
 impl Hub {
     /// The same hub, which reports to its peers.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_reports(mut self, dead_letters: DeadLetters) -> Self {
         self.reports.dead_letters = Some(dead_letters);
@@ -93,7 +91,6 @@ impl Hub {
     }
 
     /// What this node holds now.
-    #[doc(hidden)]
     pub fn holdings(&self) -> Result<Holdings, StoreError> {
         let (shared, mut held) = (&*self.shared, self.components.holdings(&self.shared));
         // Before the forward logs, to which these move.
@@ -129,14 +126,12 @@ impl Hub {
     }
 
     /// What decommissioned nodes held by their last reports, since this one started.
-    #[doc(hidden)]
     #[must_use]
     pub fn given_up(&self) -> Holdings {
         self.reports.given_up
     }
 
     /// What decommissioning a node would lose.
-    #[doc(hidden)]
     pub fn loss_with(&self, node: NodeKey) -> Result<Loss, StoreError> {
         let logs = self.core.held_for_peers().into_iter().filter(|log| log.peer == node);
         // Without subscribers it is sent only retained messages and warnings, which all nodes have.

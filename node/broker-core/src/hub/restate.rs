@@ -6,6 +6,7 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::RouteHead;
 use verge_model::Now;
 use verge_mqtt_proto::message::Message;
@@ -14,7 +15,6 @@ use verge_mqtt_proto::{QoS, TopicName};
 use super::Hub;
 use crate::planner::Plan;
 use crate::retained::Retained;
-use crate::shard::api::SessionNo;
 
 /// The topics of this turn on which some session was last sent an older value.
 #[derive(Debug, Default)]

@@ -6,9 +6,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{MessageId, Millis};
-
-use crate::shard::api::SessionNo;
 
 /// The former region takes a minute, once it hears of the unit.
 const KEPT_FOR: Duration = Duration::from_secs(600);

@@ -1,8 +1,8 @@
 //! Stores the circles that peers have announced, so that a node routes by them from its start.
 
 use verge_model::{Circle, NodeKey};
-use verge_storage::internal::meta::COVERAGE;
 use verge_storage::key::KeyBuf;
+use verge_storage::meta::COVERAGE;
 use verge_storage::{Batch, Family, KeyRange, Op, Store};
 
 use crate::places::Places;

@@ -6,13 +6,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use verge_mesh_proto::internal::BEYOND;
+use verge_broker_types::ids::ShardIndex;
+use verge_mesh_proto::regions::BEYOND;
 use verge_model::{Class, Millis, NodeKey, Now};
 
 use super::copies::STALLED_AFTER;
 use super::{Custody, Hub, HubOutput};
 use crate::copies::Elsewhere;
-use crate::shard::api::{CopyMail, Mail, ShardIndex, Ticket};
+use crate::mail::Mail;
+use crate::shard::api::{CopyMail, Ticket};
 
 /// The forward logs to which each peer's messages of one batch were appended.
 pub(super) type Relayed = BTreeMap<NodeKey, Vec<(NodeKey, Class)>>;

@@ -5,6 +5,8 @@ mod retained;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use verge_broker_types::ids::{SessionNo, ShardIndex};
+use verge_broker_types::message::message_to_record;
 use verge_mesh_proto::{MeshConfig, MeshCore, Restored, RestoredRoutes, RouteHead};
 use verge_model::{Class, Extent, Hlc, MessageId, Millis, NodeId, NodeKey, Now, Role, UnixMillis};
 use verge_mqtt_proto::message::Message;
@@ -13,9 +15,10 @@ use verge_mqtt_proto::{KeptProperties, QoS, TopicFilter, TopicName};
 use verge_storage::{Promise, StoreError};
 
 use super::{Hub, HubConfig, HubOutput};
-use crate::record::{ForwardRecord, message_to_record};
+use crate::mail::{HubMail, Mail};
+use crate::record::ForwardRecord;
 use crate::router::{ForwardTargets, Matches, Origin, Subscriber};
-use crate::shard::api::{HubMail, Mail, SessionNo, ShardIndex, Ticket};
+use crate::shard::api::Ticket;
 use crate::shared::NodeShared;
 use crate::topic_policy::TopicRules;
 

@@ -23,8 +23,8 @@ use verge_mesh_proto::{MeshCore, TrailFrame, TrailWord};
 use verge_model::{Class, ClientKey, Millis, NodeKey, Now};
 
 use super::{Hub, HubOutput};
+use crate::mail::Mail;
 use crate::record::ForwardRecord;
-use crate::shard::api::Mail;
 
 /// Publishers of a log that are remembered whether or not their messages have passed.
 const PUBLISHERS_MIN: usize = 16;

@@ -1,5 +1,6 @@
 //! Merges the [records](crate::warnings) that come with forwarded messages.
 
+use verge_broker_types::message::message_to_record;
 use verge_model::{Extent, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_warnings::record::{Record, Subject};
@@ -8,7 +9,7 @@ use verge_warnings::{Change, legacy};
 use super::Hub;
 use crate::origin_check::accepts_record;
 use crate::planner::Plan;
-use crate::record::{ForwardRecord, message_to_record};
+use crate::record::ForwardRecord;
 
 impl Hub {
     /// Merges the version that a forwarded message carries, or compares a DENM that has none.

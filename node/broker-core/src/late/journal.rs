@@ -9,15 +9,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use verge_broker_types::message::{message_from_record, message_to_record};
 use verge_model::{Class, Extent, NodeKey, UnixMillis};
-use verge_storage::internal::meta;
 use verge_storage::key::{KeyBuf, KeyRange};
 use verge_storage::record::MessageRecord;
-use verge_storage::{Batch, Family, Op, Store, StoreError};
+use verge_storage::{Batch, Family, Op, Store, StoreError, meta};
 
 use super::recent::Kept;
 use super::timeline::{Moment, Reading};
-use crate::record::{message_from_record, message_to_record};
 use crate::shard::api::Ticket;
 
 /// A segment is read in one turn: a few milliseconds.

@@ -8,9 +8,8 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
 use verge_model::{Millis, Now};
-use verge_storage::internal::meta;
 use verge_storage::key::{KeyBuf, KeyRange};
-use verge_storage::{Batch, Family, Op};
+use verge_storage::{Batch, Family, Op, meta};
 
 use super::journal::{Journal, Restored, scan};
 use super::timeline::{Moment, Timeline};

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use verge_broker_types::ids::SessionNo;
 use verge_model::ClientKey;
 
 use super::frame::{Ask, Change};
 use crate::router::parts::FilterParts;
-use crate::shard::api::SessionNo;
 
 /// Shards write it before they send any mail about a client, and the hub reads it before it takes any.
 #[derive(Debug, Default)]

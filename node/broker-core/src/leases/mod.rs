@@ -33,6 +33,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use verge_access::Policy;
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::RegistryEntry;
 use verge_model::{ClientKey, NodeKey};
 use verge_storage::StoreRows as _;
@@ -45,7 +46,6 @@ pub(crate) use self::judge::{Elsewhere, Facts};
 pub(crate) use self::screen::Screening;
 pub(crate) use self::table::{Output, Table};
 use crate::router::parts::FilterParts;
-use crate::shard::api::SessionNo;
 use crate::shared::NodeShared;
 
 /// What a node's threads share of this.
@@ -165,7 +165,6 @@ impl NodeShared {
     }
 
     /// Whether the permissions confine no leaf's reading.
-    #[doc(hidden)]
     pub fn lets_anybody_read_all(&self) -> bool {
         self.leases.table().rights.current(self).common.covers("#", false, false)
     }
@@ -182,7 +181,6 @@ impl NodeShared {
     }
 
     /// The filters that every leaf may read, because only a login tells which part of them is a client's.
-    #[doc(hidden)]
     pub fn vague_filters(&self) -> Vec<String> {
         self.leases.table().rights.current(self).vague.clone()
     }

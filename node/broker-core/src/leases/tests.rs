@@ -77,8 +77,7 @@ impl Server {
         let shared = NodeShared::new(key("desk"), 1, <_>::default());
         shared.grants.configure(&["desk".parse().unwrap()], true);
         let mut this = Self { shared, table: Table::default(), known: Known::default() };
-        let mut terms = Confinement::default();
-        terms.is_enforced = true;
+        let mut terms = Confinement { is_enforced: true, ..<_>::default() };
         change(&mut terms);
         this.set(CONFINEMENT_KEY.into(), terms.encode());
         let source = Source::File("acl".into(), verge_access::file::parse(ACL).unwrap().into());

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use verge_broker_types::filter::overlap;
+use verge_access::readable::filters::overlap;
 use verge_model::NodeKey;
 
 use super::LeafFrame;

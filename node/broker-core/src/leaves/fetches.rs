@@ -10,6 +10,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::crdt::retained::hashes_of;
 use verge_model::NodeKey;
@@ -18,7 +19,6 @@ use super::frame::{Fetch, Fetched, Key, Listed};
 use crate::retained::{Retained, With};
 use crate::router::parts::FilterParts;
 use crate::router::trie::LevelTrie;
-use crate::shard::api::SessionNo;
 
 /// Size at which a request or an answer is full. It shares a stream with handovers.
 pub(crate) const FETCH_BYTES: usize = 16 * 1024;

@@ -119,7 +119,7 @@ fn levels(filter: &str) -> impl Iterator<Item = &str> {
 
 #[cfg(test)]
 mod tests {
-    use verge_broker_types::filter::overlap;
+    use verge_access::readable::filters::overlap;
     use verge_mqtt_proto::matches;
 
     use super::*;

@@ -17,9 +17,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use verge_model::{Class, Millis, NodeKey};
 use verge_mqtt_proto::QoS;
-use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
-use verge_storage::{Batch, Family, Op, Store};
+use verge_storage::{Batch, Family, Op, Store, meta};
 
 /// How long the log waits for a receipt.
 const RECEIPT_WAIT: Duration = Duration::from_secs(2);

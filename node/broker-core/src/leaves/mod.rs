@@ -29,7 +29,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
-use verge_mesh_proto::internal::StoredTopology;
+use verge_broker_types::report::Metric;
+use verge_mesh_proto::StoredTopology;
 use verge_model::{NodeKey, Role};
 
 pub(crate) use self::advice::{Advice, Advised, Advisor};
@@ -39,7 +40,6 @@ pub(crate) use self::names::{Lineage, Served, SessionNames};
 pub(crate) use self::pins::Pins;
 pub(crate) use self::served::drop_served;
 pub(crate) use self::trailers::{Lent, Onward, Upward};
-use crate::ledger::Metric;
 use crate::shared::NodeShared;
 
 /// What a node's threads share of this.
@@ -123,7 +123,6 @@ impl Leaves {
 
 impl NodeShared {
     /// Lets this node take part in a mesh with leaves. Call it before any session is restored.
-    #[doc(hidden)]
     pub fn use_leaves(&self, role: Role, stored: &StoredTopology) {
         self.leaves.role.get_or_init(|| role);
         self.leaves.set_changing(stored.is_changing());
@@ -131,19 +130,16 @@ impl NodeShared {
     }
 
     /// Whether this unit is a leaf now.
-    #[doc(hidden)]
     pub fn is_leaf(&self) -> bool {
         self.leaves.is_leaf()
     }
 
     /// Whether a member serves clients and is no leaf.
-    #[doc(hidden)]
     pub fn is_peer(&self, node: NodeKey) -> bool {
         self.leaves.servers.read().contains(&node)
     }
 
     /// What leaves have sent to this node for nobody.
-    #[doc(hidden)]
     pub fn leaves_metric(&self) -> Metric {
         Metric {
             name: "leaves_unwanted_bytes_total",
@@ -162,7 +158,6 @@ impl NodeShared {
     }
 
     /// Makes a leaf keep the retained values of these filters. Call it before the hub is made.
-    #[doc(hidden)]
     pub fn pin_retained(&self, filters: Vec<String>) {
         let filters = filters.into_iter().take(pins::PINNED_FILTERS_MAX);
         self.leaves.pinned.get_or_init(|| filters.map(Into::into).collect());

@@ -3,10 +3,9 @@
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::RegistryEntry;
 use verge_model::NodeKey;
-
-use crate::shard::api::SessionNo;
 
 /// Whether a session can have had a message at another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,11 +6,10 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use verge_mesh_proto::internal::BEYOND;
+use verge_mesh_proto::regions::BEYOND;
 use verge_model::{Class, MessageId, NodeKey};
-use verge_storage::internal::meta;
 use verge_storage::key::{KeyBuf, KeyRange};
-use verge_storage::{Batch, Family, Op, Store, StoreError};
+use verge_storage::{Batch, Family, Op, Store, StoreError, meta};
 
 use super::{Onward, Served};
 use crate::record::ForwardRecord;

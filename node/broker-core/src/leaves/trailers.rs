@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use verge_mesh_proto::internal::trailer::{self, Field};
+use verge_mesh_proto::wire::trailer::{self, Field};
 use verge_model::Millis;
 
 use super::Served;

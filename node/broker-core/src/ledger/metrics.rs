@@ -1,8 +1,9 @@
 //! The ledger as metrics. Each count is labelled by class; the sum over classes is the node's.
 
+use verge_broker_types::report::Metric;
 use verge_model::Class;
 
-use super::{Ledger, LedgerSnapshot, Metric, Opened};
+use super::{Ledger, LedgerSnapshot, Opened};
 
 const OPENED: (&str, &str) =
     ("ledger_opened_debts_total", "QoS 1 and 2 deliveries opened, by origin");

@@ -10,11 +10,11 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Circle, LatLon, NodeKey, Point, UnixMillis};
 use verge_mqtt_proto::TopicFilter;
 
 use super::Places;
-use crate::shard::api::SessionNo;
 
 /// Most circles of a node. More become one of each kind around it.
 pub(crate) const COVERED_CIRCLES_MAX: usize = 32;
@@ -181,7 +181,6 @@ impl Places {
     }
 
     /// The clients that miss messages for their position.
-    #[doc(hidden)]
     #[must_use]
     pub fn unserved(&self, now: UnixMillis) -> Unserved {
         let Coverage { unlocated, unread, needed, has_older_peers, .. } = &self.coverage;

@@ -76,7 +76,6 @@ pub(super) struct Destinations {
 
 impl Places {
     /// Replaces this node's listeners, and returns whether they have changed. The hub must then be told.
-    #[doc(hidden)]
     pub fn set_own_listeners(&self, listeners: Vec<OwnListener>) -> bool {
         let mut own = self.destinations.own_listeners.write();
         let has_changed = **own != listeners;
@@ -85,14 +84,12 @@ impl Places {
     }
 
     /// This node's listeners.
-    #[doc(hidden)]
     #[must_use]
     pub fn own_listeners(&self) -> Arc<[OwnListener]> {
         Arc::clone(&self.destinations.own_listeners.read())
     }
 
     /// All that this node knows without asking, itself included.
-    #[doc(hidden)]
     #[must_use]
     pub fn destinations(&self) -> Vec<Arc<Destination>> {
         self.destinations.nodes.read().values().cloned().collect()

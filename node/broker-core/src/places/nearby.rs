@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
-pub use verge_broker_types::options::NODE_RANGE_M;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::options::NODE_RANGE_M;
 use verge_model::{Circle, NodeKey, Point};
 
 use super::Places;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 
 /// A subscriber's circle moves in steps of this many metres.
 const STEP_M: u32 = 5;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use verge_model::internal::hash::avalanche;
+use verge_model::hash::avalanche;
 use verge_model::{ClientKey, LatLon, NodeKey, Point};
 
 use super::Places;

@@ -60,7 +60,7 @@ pub enum Purpose {
 pub enum Lookout {
     /// The answer that holds there.
     Known(Arc<Surrounding>),
-    /// The caller must send the hub [`ToHub::Locate`](crate::mail::ToHub::Locate).
+    /// The caller must send the hub [`HubMail::Locate`](crate::mail::HubMail::Locate).
     Ask,
     /// A question is under way.
     Awaited,
@@ -121,7 +121,6 @@ impl Answers {
 
 impl Places {
     /// What this leaf knows of the nodes around a position.
-    #[doc(hidden)]
     pub fn look_around(&self, at: Point, purpose: Purpose, now: Millis) -> Lookout {
         let Surroundings(answers) = &self.surroundings;
         let own = self.own_position();

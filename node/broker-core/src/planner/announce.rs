@@ -13,6 +13,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_model::scope::RADIUS_M_MAX;
 use verge_model::{Circle, LatLon, Now};
 use verge_mqtt_proto::message::Message;
@@ -31,7 +32,7 @@ use crate::debts::{delete_delivery, put_delivery};
 use crate::router::narrow::Whence;
 use crate::router::parts::FilterParts;
 use crate::router::{Audience, Origin};
-use crate::shard::api::{Delivery, SessionNo, ShardIndex};
+use crate::shard::api::Delivery;
 
 /// Who is sent the current version, unless its mark has it.
 #[derive(Clone, Copy)]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use verge_broker_types::message::message_to_record;
 use verge_model::{MessageId, Now};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -11,7 +12,6 @@ use verge_things::Request;
 
 use super::Plan;
 use crate::ledger::{DropReason, Opened, Settled};
-use crate::record::message_to_record;
 use crate::shared::NodeShared;
 use crate::things::Requester;
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use verge_broker_types::message::message_to_record;
 use verge_model::{Circle, Extent, NodeKey, Reach};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -9,7 +10,7 @@ use verge_storage::Batch;
 
 use super::{Plan, Planner};
 use crate::places::Places;
-use crate::record::{ForwardRecord, message_to_record};
+use crate::record::ForwardRecord;
 use crate::router::{Matches, RemoteMatch};
 
 impl Planner {

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use verge_mesh_proto::internal::BEYOND;
+use verge_broker_types::ids::ShardIndex;
+use verge_broker_types::message::message_to_record;
+use verge_mesh_proto::regions::BEYOND;
 use verge_model::{Class, Extent, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Stored;
@@ -15,9 +17,9 @@ use verge_storage::record::MessageRecord;
 use super::{Plan, Planner};
 use crate::debts::put_delivery;
 use crate::leaves::{Onward, Upward};
-use crate::record::{ForwardRecord, message_to_record};
+use crate::record::ForwardRecord;
 use crate::router::{ForwardTargets, GroupMember};
-use crate::shard::api::{Delivery, ShardIndex};
+use crate::shard::api::Delivery;
 
 /// How often nodes without a member of a group pass a message of it on. Members have moved further
 /// every time; two nodes that each think so of the other must come to an end.

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use verge_broker_types::message::message_to_record;
+use verge_broker_types::scope::Scope;
 use verge_model::{Extent, Mutation, Now, Reach};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -12,13 +14,12 @@ use verge_storage::record::MessageRecord;
 use super::Planner;
 use crate::late::recent::{Kept, Recent};
 use crate::late::{LateWindow, Notice};
-use crate::record::{ForwardRecord, message_to_record};
+use crate::record::ForwardRecord;
 use crate::router::narrow::Whence;
 use crate::router::{ForwardTargets, RemoteMatch};
 use crate::rules::Interest;
 use crate::shard::api::ShardConfig;
 use crate::shared::NodeShared;
-use crate::topic_policy::Scope;
 use crate::topics::Topic;
 use crate::unrouted::UnroutedLog;
 

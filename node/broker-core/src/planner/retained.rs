@@ -26,6 +26,8 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use rustc_hash::FxBuildHasher;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::message::message_to_record;
 use verge_model::{Extent, Hlc, NodeKey, Now, Reach};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -34,10 +36,9 @@ use verge_storage::record::RetainedRecord;
 
 use super::select::{Kind, Offer};
 use super::{Plan, Planner};
-use crate::record::{ForwardRecord, message_to_record};
+use crate::record::ForwardRecord;
 use crate::retained::RetainedValue;
 use crate::router::{Audience, ForwardTargets, Match, Matches, Origin};
-use crate::shard::api::SessionNo;
 
 /// Every subscription outside groups.
 pub(super) static PLAIN: ForwardTargets =

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use verge_broker_types::message::message_to_record;
+use verge_broker_types::scope::Scope;
 use verge_model::{Extent, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{QoS, TopicFilter};
@@ -10,10 +12,9 @@ use verge_storage::Batch;
 use super::{Plan, Planner};
 use crate::leaves::{Onward, Upward, drop_served};
 use crate::ledger::Qos0Drop;
-use crate::record::{message_from_afar, message_to_record};
+use crate::record::message_from_afar;
 use crate::router::presence::Presence;
 use crate::router::{Match, Matches};
-use crate::topic_policy::Scope;
 use crate::topics::Topic;
 use crate::unrouted::{Row, UnroutedLog};
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use verge_mesh_proto::internal::BEYOND;
+use verge_broker_types::message::message_to_record;
+use verge_mesh_proto::regions::BEYOND;
 use verge_model::{Extent, NodeKey, Now, Reach};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{QoS, TopicFilter};
@@ -13,7 +14,7 @@ use super::select::{Kind, Offer};
 use super::{MovedMessage, Plan, Planner};
 use crate::late::recent::Kept;
 use crate::leaves::{Onward, Served, Upward};
-use crate::record::{ForwardRecord, message_to_record};
+use crate::record::ForwardRecord;
 use crate::router::parts::FilterParts;
 use crate::router::{Audience, ForwardTargets, Match, Origin};
 use crate::topics::Topic;

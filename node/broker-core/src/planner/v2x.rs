@@ -1,11 +1,12 @@
-//! Plans [V2X messages](crate::extension::v2x), and forwards the [records](crate::warnings) that they change.
+//! Plans [V2X messages](verge_warnings::v2x), and forwards the [records](crate::warnings) that they change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use verge_mesh_proto::internal::BEYOND;
+use verge_broker_types::message::message_to_record;
+use verge_mesh_proto::regions::BEYOND;
 use verge_model::{Circle, Extent, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
@@ -15,7 +16,7 @@ use verge_warnings::record::{Record, encode};
 use super::{Plan, Planner};
 use crate::admission::Admitted;
 use crate::places::warning_area;
-use crate::record::{ForwardRecord, message_to_record};
+use crate::record::ForwardRecord;
 use crate::router::ForwardTargets;
 use crate::topics::Topic;
 

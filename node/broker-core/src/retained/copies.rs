@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use verge_broker_types::message::message_to_record;
 use verge_mesh_proto::crdt::retained::{SentValue, Version};
 use verge_model::{Hlc, Millis, NodeKey, Reach};
 use verge_mqtt_proto::message::Message;
 use verge_storage::record::{Record as _, RetainedRecord};
 
 use super::{Retained, RetainedValue};
-use crate::record::message_to_record;
 
 impl RetainedValue {
     pub(crate) fn version(&self) -> Version {
@@ -106,11 +106,11 @@ impl Retained {
 
 #[cfg(test)]
 mod tests {
+    use verge_broker_types::message::message_from_record;
     use verge_model::{Class, Extent, MessageId, Now};
     use verge_storage::record::MessageRecord;
 
     use super::*;
-    use crate::record::message_from_record;
 
     fn message(node: u64, seq: u64, stamp: u64) -> Arc<Message> {
         let record = MessageRecord {

@@ -31,6 +31,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use verge_broker_types::memory::Memory;
+use verge_broker_types::options::RealmQuota;
 use verge_mesh_proto::crdt::retained::Version;
 use verge_model::limits::HLC_AHEAD_MAX;
 use verge_model::{Extent, Hlc, Millis, NodeKey, Now, UnixMillis};
@@ -40,9 +42,7 @@ use verge_mqtt_proto::message::Message;
 use self::index::Index;
 pub use self::index::With;
 use self::store::{Store, memory_bytes};
-use crate::memory::Memory;
 use crate::own_clock::OwnClock;
-use crate::realms::RealmQuota;
 
 /// Most levels of topics looked at for a page, where few are wanted: some hundred microseconds, in which
 /// nobody can set a message.

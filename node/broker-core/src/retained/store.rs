@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_broker_types::options::RealmQuota;
 use verge_model::{Hlc, Millis, NodeKey, Principal, UnixMillis};
 use verge_mqtt_proto::TopicName;
 use verge_mqtt_proto::message::Message;
@@ -13,7 +14,6 @@ use super::index::Index;
 use super::writers::Author;
 use super::{RetainedLimits, RetainedValue, is_own};
 use crate::own_clock::OwnClock;
-use crate::realms::RealmQuota;
 use crate::router::trie::LevelTrie;
 use crate::router::trie::walk::Walked;
 

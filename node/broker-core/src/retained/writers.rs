@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxBuildHasher;
-use verge_model::internal::writer::Writer;
+use verge_broker_types::message::message_to_record;
+use verge_model::writer::Writer;
 use verge_model::{Epoch, Hlc, MessageId, Now, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
 use verge_storage::record::RetainedRecord;
 
 use super::Retained;
-use crate::record::message_to_record;
 use crate::shared::NodeShared;
 
 /// A connection that publishes so long after its node has learnt a value is no abandoned one.

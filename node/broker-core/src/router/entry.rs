@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use verge_broker_types::strategy::SharedSettings;
 use verge_model::NodeKey;
 use verge_mqtt_proto::session::StreamTag;
 
@@ -11,7 +12,6 @@ use super::matches::{Matches, Origin, Sources};
 use super::narrow::{AllNarrowed, Narrow};
 use super::parts::FilterParts;
 use super::shared::{Ask, Chosen, Group};
-use super::strategy::SharedSettings;
 use super::subscribers::{Subscribers, Who, who};
 use super::{SessionNo, Subscriber};
 use crate::selection::Selection;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use verge_model::internal::hash::split_mix;
+use verge_model::hash::split_mix;
 
 use super::matches::Match;
 use crate::pressure::Pressure;

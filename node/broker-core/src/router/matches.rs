@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
+use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_model::NodeKey;
 use verge_mqtt_proto::session::StreamTag;
 use verge_mqtt_proto::{QoS, RetainHandling, TopicFilter};
@@ -12,7 +13,6 @@ use super::Subscriber;
 use super::group_turns::GroupTurns;
 use crate::pressure::Pressure;
 use crate::selection::Selection;
-use crate::shard::api::{SessionNo, ShardIndex};
 
 /// Where a message came to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

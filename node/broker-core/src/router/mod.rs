@@ -52,17 +52,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use smallvec::SmallVec;
-pub use verge_broker_types::strategy;
+use verge_broker_types::ids::{SessionNo, ShardIndex};
+use verge_broker_types::strategy::SharedSettings;
 use verge_mesh_proto::RouteHead;
 use verge_model::{ClientId, NodeKey};
 use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
-
-use crate::full_routes::Marker;
-use crate::pressure::Pressure;
-use crate::refusals::Tried;
-use crate::selection::Selection;
-use crate::shard::api::{SessionNo, ShardIndex};
 
 use self::entry::Entry;
 use self::matches::Sources;
@@ -73,8 +68,11 @@ use self::parts::FilterParts;
 use self::presence::Presence;
 pub use self::remote::RemoteOutcome;
 use self::shared::{Ask, Chosen, Whom};
-pub use self::strategy::{GroupStrategy, Redeliver, ShareStrategy, SharedSettings};
 use self::table::Table;
+use crate::full_routes::Marker;
+use crate::pressure::Pressure;
+use crate::refusals::Tried;
+use crate::selection::Selection;
 
 /// Routes of another node that are changed before those who plan messages have their turn: some 100 µs.
 const REMOTE_CHANGES_AT_ONCE: usize = 256;
@@ -476,7 +474,7 @@ impl Router {
         };
         let pressure = &self.pressure;
         if origin == Origin::Here && nodes.is_wanted_above(topic) {
-            out.add_remote(verge_mesh_proto::internal::BEYOND, true);
+            out.add_remote(verge_mesh_proto::regions::BEYOND, true);
         }
         let awake = false;
         let ask =

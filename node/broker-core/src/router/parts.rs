@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-pub use verge_broker_types::filter::{
-    EXCLUSIVE_PREFIX, GEO_PREFIX, LOCAL_PREFIX, NEAR_PREFIX, REGION_PREFIX,
+use verge_broker_types::filter::{
+    EXCLUSIVE_PREFIX, GEO_PREFIX, LOCAL_PREFIX, NEAR_PREFIX, Prefixed, REGION_PREFIX, Within,
 };
-use verge_broker_types::filter::{Prefixed, Within};
 use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::topic::share::SHARE_PREFIX;
 

@@ -70,7 +70,7 @@ impl super::Router {
     /// Says whether every message that is published here goes to this unit's servers too.
     pub(crate) fn send_all_upward(&self, is_leaf: bool) {
         let remotes = &mut self.table.write().remotes;
-        remotes.is_a_region(verge_mesh_proto::internal::BEYOND);
+        remotes.is_a_region(verge_mesh_proto::regions::BEYOND);
         remotes.unwanted = is_leaf.then(Box::default);
         self.changed();
     }

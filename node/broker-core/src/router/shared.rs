@@ -24,7 +24,8 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use smallvec::SmallVec;
-use verge_model::internal::hash::{fnv1a, split_mix};
+use verge_broker_types::strategy::{ShareStrategy, SharedSettings};
+use verge_model::hash::{fnv1a, split_mix};
 use verge_model::{ClientId, NodeKey};
 use verge_mqtt_proto::TopicFilter;
 
@@ -34,7 +35,6 @@ use super::matches::Match;
 use super::narrow::{Narrow, Whence};
 use super::presence::Presence;
 use super::remote::{RemoteNodes, Standing};
-use super::strategy::{ShareStrategy, SharedSettings};
 use super::subscribers::{Subscribers, Who, who};
 use crate::pressure::Pressure;
 use crate::refusals::Tried;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_mqtt_proto::session::{StreamTag, Subscription};
 use verge_mqtt_proto::{QoS, TopicFilter};
 
 use super::*;
 use crate::router::{ForwardTargets, Matches, Origin, Router};
-use crate::shard::api::{SessionNo, ShardIndex};
 
 /// Names for who gets a message: sessions of this node by number, other nodes by `n` and number.
 fn choices(router: &Router, messages: &[(&str, &str)]) -> Vec<String> {

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
+use verge_broker_types::ids::SessionNo;
 use verge_mqtt_proto::session::StreamTag;
 
 use super::Subscriber;
 use crate::selection::Selection;
-use crate::shard::api::SessionNo;
 
 /// Whose a subscription is: a stream of a session's client.
 pub type Who = (SessionNo, StreamTag);
@@ -124,11 +124,11 @@ fn number(place: usize) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use verge_broker_types::ids::ShardIndex;
     use verge_mqtt_proto::QoS;
     use verge_mqtt_proto::session::Subscription;
 
     use super::*;
-    use crate::shard::api::ShardIndex;
 
     #[test]
     fn a_session_is_found_in_short_and_long_lists() {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use verge_broker_types::strategy::SharedSettings;
 use verge_model::NodeKey;
 use verge_mqtt_proto::TopicFilter;
 
-use super::SharedSettings;
 use super::entry::Entry;
 use super::exact::ExactFilters;
 use super::parts::{self, FilterParts};

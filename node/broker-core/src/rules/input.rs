@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use verge_access::Client;
-use verge_model::internal::RULE_PRINCIPAL;
+use verge_model::principal::RULE_PRINCIPAL;
 use verge_model::{ClientId, ClientKey, Principal, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{OwnedPublishProperties, QoS};
-use verge_rules::event::AnyEvent;
 use verge_rules::{Event, Input, Map, Value};
 use verge_v2x::Verdict;
 
@@ -91,20 +90,15 @@ pub(crate) struct Events(pub(crate) Vec<Raised>);
 
 #[derive(Debug)]
 pub(crate) struct Raised {
-    pub(crate) event: AnyEvent,
+    pub(crate) event: Event,
     pub(crate) fields: Map,
     /// The [author](ClientKey::author) of its client, if that is admitted.
     pub(crate) author: Option<ClientId>,
 }
 
 impl Events {
-    pub(crate) fn push(
-        &mut self,
-        event: impl Into<AnyEvent>,
-        fields: Map,
-        author: Option<ClientId>,
-    ) {
-        self.0.push(Raised { event: event.into(), fields, author });
+    pub(crate) fn push(&mut self, event: Event, fields: Map, author: Option<ClientId>) {
+        self.0.push(Raised { event, fields, author });
     }
 
     /// Records what became of a message on its way to a client, if a rule selects that.

@@ -25,10 +25,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::RwLock;
-pub use verge_broker_types::rules::{RowSource, Validation};
+use verge_broker_types::rules::Validation;
 use verge_functions::Function;
 use verge_rules::action::Publication;
-use verge_rules::event::AnyEvent;
 use verge_rules::{Destination, Effect, Event, RuleSet};
 
 use crate::admission::Refusal;
@@ -162,7 +161,7 @@ impl Engine {
         let bits = bits | if active.validations.is_empty() { 0 } else { Self::VALIDATES };
         shared.sql.bits.store(bits, Ordering::Relaxed);
         drop(guard);
-        if bits & AnyEvent::Usage.bit() != 0 {
+        if bits & Event::Usage.bit() != 0 {
             shared.realms.start_metering();
         }
         // Shards cache each topic's interest with its recipients.
@@ -201,8 +200,8 @@ impl Engine {
 
     /// Whether a rule selects an event.
     #[inline]
-    pub(crate) fn wants(&self, event: impl Into<AnyEvent>) -> bool {
-        self.bits.load(Ordering::Relaxed) & event.into().bit() != 0
+    pub(crate) fn wants(&self, event: Event) -> bool {
+        self.bits.load(Ordering::Relaxed) & event.bit() != 0
     }
 
     pub(crate) fn active(&self) -> Arc<Active> {

@@ -108,7 +108,6 @@ fn add_barriers(
 
 impl NodeShared {
     /// What the uplink changes in the rows that it sends.
-    #[doc(hidden)]
     #[must_use]
     pub fn row_corrections(&self) -> Corrections {
         Corrections { incarnation: self.incarnation, spans: self.sql.clock.corrections() }

@@ -4,8 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use verge_broker_types::message::property;
+use verge_broker_types::rules::RowSource;
+use verge_broker_types::spans::{TRACEPARENT, TraceParent};
 use verge_functions::{Call, Count, Function, StateChanges, Trigger};
-use verge_model::internal::{RADIO_PROPERTY, RULE_PRINCIPAL};
+use verge_model::principal::RULE_PRINCIPAL;
+use verge_model::wire::RADIO_PROPERTY;
 use verge_model::{ClientId, Now, client_id_of};
 use verge_mqtt_proto::OwnedPublishProperties;
 use verge_mqtt_proto::message::Message;
@@ -18,13 +21,12 @@ use verge_storage::{Batch, Family, Op, Promise};
 use verge_v2x::Verdict;
 use verge_warnings::accept::{Privilege, Publisher};
 
+use super::Active;
 use super::input::{MessageInput, Raised, Sender, extend};
 use super::marking::Marking;
-use super::{Active, RowSource};
 use crate::admission::{self, Applicant, Draft, Origin, Refusal, Signature, admit};
 use crate::planner::{Plan, Planner};
 use crate::shared::NodeShared;
-use crate::spans::{TRACEPARENT, TraceParent};
 
 /// Most rules that one message passes through, each publishing for the next.
 const CHAIN_MAX: usize = 8;
@@ -179,7 +181,7 @@ impl<'a> Run<'a> {
         }
         // A client that is not admitted has no principal, whatever its ClientId holds.
         self.author = author.map_or_else(|| client_id.replace('\0', ""), |it| it.to_string());
-        for rule in self.active.rules.for_any_event(event) {
+        for rule in self.active.rules.for_event(event) {
             self.run(rule, &fields);
         }
         let fields = Value::from(fields);

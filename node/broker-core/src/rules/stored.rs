@@ -1,10 +1,9 @@
 //! What rules store beside their rows: open windows, and the inputs for which they have failed.
 
 use verge_rules::{Destination, Entry, is_next_change};
-use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
 use verge_storage::record::OutboxRecord;
-use verge_storage::{Batch, Family, Op};
+use verge_storage::{Batch, Family, Op, meta};
 
 /// Adds to a batch the dead letter of a rule, with its reason.
 pub type KeepLetter = Box<dyn Fn(&Destination, String, &OutboxRecord, &mut Batch) + Send + Sync>;

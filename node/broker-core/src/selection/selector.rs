@@ -2,11 +2,12 @@
 
 use std::ops::RangeInclusive;
 
+use verge_broker_types::filter::EXCLUSIVE_PREFIX;
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::topic::share::{QUEUE_PREFIX, SHARE_PREFIX};
 
 use super::expression::{Expression, ExpressionError};
-use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts};
+use crate::router::parts::FilterParts;
 
 /// Before a period and a filter, for at most one message of each publisher and topic in that time.
 const EVERY_PREFIX: &str = "$every/";

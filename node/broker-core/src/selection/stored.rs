@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use verge_broker_types::ids::SessionNo;
+use verge_mesh_proto::SelectorEntry;
 use verge_mesh_proto::crdt::sessions::SubscriptionEntry;
-use verge_mesh_proto::internal::SelectorEntry;
 use verge_model::ClientKey;
 use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::session::Subscription;
-use verge_storage::internal::meta::SELECTIONS;
 use verge_storage::key::KeyBuf;
+use verge_storage::meta::SELECTIONS;
 use verge_storage::{Batch, Family, KeyRange, Op, Store, StoreError};
 
 use super::expression::Expression;
 use super::{Selection, Selector, Variant};
 use crate::record::{subscription_from_entry, subscription_to_entry};
-use crate::shard::api::SessionNo;
 
 /// Rows that are read at once.
 const PAGE_ROWS: usize = 1_024;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{ClientKey, NodeKey, Now};
 use verge_mqtt_proto::session::StreamTag;
 use verge_mqtt_proto::{ReasonCode, TopicFilter, TopicName};
@@ -10,16 +11,13 @@ use crate::admission::Origin;
 use crate::ledger::{DropReason, Settled};
 use crate::shard::Shard;
 use crate::shard::access::publish_limits::Meter;
-use crate::shard::api::{NodeMessage, SessionNo, ShardConfig};
+use crate::shard::api::{NodeMessage, ShardConfig};
 use crate::shard::handover::leases::offer_to_server;
 use crate::shard::queue::give_way;
 
 /// A change.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Command {
-    /// Takes over limits. Those that CONNACK announces apply to new connections.
-    Configure(Box<ShardConfig>),
     /// Disconnects a client, and ends its session.
     EndSession(ClientKey),
     /// Ends a session if it has been offline for so long.
@@ -37,7 +35,6 @@ pub enum Command {
 /// `None` if there was nothing to change.
 pub(super) fn run(shard: &mut Shard, command: Command, now: Now) -> Option<()> {
     match command {
-        Command::Configure(config) => configure(shard, *config, now),
         Command::EndSession(client) => {
             let no = shard.found(&client, now)?;
             if let Some(conn) = shard.sessions.get(&no)?.pending.as_ref().map(|it| it.conn) {
@@ -93,7 +90,7 @@ fn offline_session(
     (is_idle && now.wall.since(session.disconnected_at.at()?) >= least).then_some(no)
 }
 
-fn configure(shard: &mut Shard, config: ShardConfig, now: Now) {
+pub(super) fn configure(shard: &mut Shard, config: ShardConfig, now: Now) {
     let rates = |it: &ShardConfig| (it.terms.publish_rate_max, it.terms.publish_bytes_rate_max);
     if rates(&config) != rates(&shard.config) {
         shard.conns.change_all(|conn| {

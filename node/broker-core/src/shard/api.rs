@@ -6,13 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use verge_access::password::{PasswordCheck, PasswordVerdict};
-use verge_access::policy::{Policy, Question};
-pub use verge_broker_types::ids::{SessionNo, ShardIndex};
-use verge_mesh_proto::crdt::sessions::RegistryEntry;
-use verge_mesh_proto::{RouteHead, SessionName, TrailFrame};
-pub use verge_model::wire::{API_LISTENER, TOKEN};
-use verge_model::{Claim, Class, ClientKey, MessageId, NodeKey};
+use verge_access::password::PasswordCheck;
+use verge_broker_types::ids::{SessionNo, ShardIndex};
+use verge_model::{ClientKey, MessageId, NodeKey};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Stored, StreamTag, name_in_session};
@@ -21,21 +17,21 @@ use verge_mqtt_proto::topic::name::TopicName;
 use verge_storage::Batch;
 use verge_storage::promise::Promise;
 
-pub use crate::released::Commands;
-pub use crate::shard::access::authorize::{Inquiry, logged};
-pub use crate::shard::access::capabilities::{TakeoverWill, Terms};
+use crate::mail::{HubMail, Mail};
+pub use crate::shard::access::authorize::Inquiry;
+pub use crate::shard::access::capabilities::Terms;
 pub use crate::shard::access::guard::Admission;
 pub use crate::shard::admin::{
     Answer, ClientView, DelayedView, HolderView, Query, SessionView, ShardCounts, SubscriptionView,
 };
 pub use crate::shard::admin_command::Command;
 pub use crate::shard::admin_filter::ClientFilter;
-pub use crate::shard::connection::streams::api::{StreamCode, StreamEnd, StreamKind, StreamNo};
+pub use crate::shard::connection::streams::api::{StreamCode, StreamEnd, StreamNo};
 pub use crate::shard::connection::vectored_output::{Pieces, Unwritten};
 pub use crate::shard::handover::drain::{DrainPlan, DrainView};
 pub use crate::shard::handover::history::{HandoverView, Side};
 pub use crate::shard::handover::steer::{STEERED, SteeringTerms};
-pub use crate::shard::handover::unreachable::{Unreachable, WITHOUT_OWNER};
+pub use crate::shard::handover::unreachable::WITHOUT_OWNER;
 pub use crate::shard::queue::give_way::BacklogView;
 pub use crate::shard::queue::prefetch::{QUEUE_READS_MAX, QueuePage, QueueRead};
 pub use crate::shard::replication::sender::{CopyMail, CopySaid};
@@ -122,175 +118,6 @@ pub enum Answered {
     All,
 }
 
-/// What a shard receives from other shards, the hub and the administrator.
-pub enum Mail {
-    /// Messages for sessions of this shard.
-    Deliver(Vec<Delivery>),
-    /// A handover frame ([`verge_mesh_proto::handover::HandoverFrame`]) from another node.
-    Handover {
-        /// The node it came from.
-        from: NodeKey,
-        /// The frame.
-        frame: Bytes,
-    },
-    /// What this node itself knows of a session whose other homes are being asked, after
-    /// [`HubMail::Lookup`]: its owner, which is in reach, may be asked at the same time.
-    LookupHint {
-        /// The asker's number.
-        ticket: u64,
-        /// The session as this home knows it.
-        entry: Box<RegistryEntry>,
-    },
-    /// The answer to [`HubMail::Lookup`].
-    LookupAnswer {
-        /// The asker's number.
-        ticket: u64,
-        /// What the homes of the session know; `None` if nobody knows it.
-        entry: Option<Box<RegistryEntry>>,
-        /// How many of them answered.
-        answered: Answered,
-    },
-    /// A greater claim on a session of this shard exists.
-    Superseded {
-        /// The session.
-        client: ClientKey,
-        /// The greater claim.
-        winner: Claim,
-        /// Whether the new owner started clean: the session here is to be discarded.
-        clean: bool,
-    },
-    /// The client of a session that began here has begun another at another node.
-    TakenOver(SessionName),
-    /// A node says how far the messages of a client have come that has moved here.
-    Trail {
-        /// The node.
-        from: NodeKey,
-        /// What it says.
-        frame: Box<TrailFrame>,
-    },
-    /// The answer to [`HubMail::RouteHead`].
-    RouteHead {
-        /// The asker's number.
-        token: u64,
-        /// How far the routes of this node are.
-        head: RouteHead,
-    },
-    /// Whatever any node planned before it had the owner's routes up to `head` has reached this
-    /// node, as far as it is this node's.
-    Flushed {
-        /// Whose routes.
-        owner: NodeKey,
-        /// Up to which operation.
-        head: RouteHead,
-    },
-    /// A password of [`Output::CheckPassword`] was checked.
-    PasswordChecked {
-        /// The connection that gave it.
-        conn: ConnId,
-        /// How it was found.
-        verdict: PasswordVerdict,
-    },
-    /// The policy from now on. Send it again after any credential was withdrawn: the shard then
-    /// reviews every connection.
-    Policy(Arc<Policy>),
-    /// The answer to an [`Inquiry`].
-    Authorized {
-        /// The connection that waits.
-        conn: ConnId,
-        /// What was asked.
-        question: Question,
-        /// What the back end answered.
-        answer: verge_access::policy::Answer,
-        /// How long the answer may be cached.
-        ttl: Duration,
-    },
-    /// A page of [`Output::ReadQueue`] was read.
-    QueueRead(QueuePage),
-    /// Say [`HubMail::Barrier`] when all that was planned so far is committed.
-    Barrier,
-    /// Routes came late ([`late`](crate::late)).
-    LateRoutes,
-    /// A link to this node came up.
-    PeerUp(NodeKey),
-    /// The last link to this node went down.
-    PeerDown(NodeKey),
-    /// Of Wills that outlive the node of their client.
-    Will(WillMail),
-    /// Of second copies of sessions.
-    Copy(CopyMail),
-    /// Publishers need not wait for this session any more.
-    Relieved(SessionNo),
-    /// Messages of the node itself, for subscribers of this node.
-    Publish(Vec<NodeMessage>),
-    /// A message from a bridge.
-    Ingress(Box<crate::rules::Ingress>),
-    /// The outputs of a function.
-    Outputs(Box<crate::rules::Outputs>),
-    /// Windows of SQL rules are to close.
-    CloseWindows(verge_rules::Closing),
-    /// An event of the node, such as an alarm, with its fields for SQL rules.
-    Event(verge_rules::Event, verge_rules::Map),
-    /// A question of the administrator; the answer goes through the closure.
-    Query(Query, Box<dyn FnOnce(Answer) + Send>),
-    /// End the connection of this client, with reason "Administrative action" (0x98).
-    Kick(ClientKey),
-    /// This node will not come back: its logs are not waited for.
-    Forgotten(NodeKey),
-    /// Empty the node, or end that.
-    Drain(Option<DrainPlan>),
-    /// The node is going down: end every connection with "Server shutting down" (0x8B).
-    Shutdown,
-}
-
-impl Mail {
-    /// How much of a mailbox it takes: one for each message, more for large ones.
-    #[must_use]
-    pub fn weight(&self) -> usize {
-        if let Self::Deliver(deliveries) = self {
-            deliveries.iter().map(Delivery::weight).sum()
-        } else {
-            1
-        }
-    }
-}
-
-impl std::fmt::Debug for Mail {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Deliver(_) => "Deliver",
-            Self::Handover { .. } => "Handover",
-            Self::LookupHint { .. } => "LookupHint",
-            Self::LookupAnswer { .. } => "LookupAnswer",
-            Self::Superseded { .. } => "Superseded",
-            Self::Trail { .. } => "Trail",
-            Self::TakenOver(_) => "TakenOver",
-            Self::RouteHead { .. } => "RouteHead",
-            Self::Flushed { .. } => "Flushed",
-            Self::PasswordChecked { .. } => "PasswordChecked",
-            Self::Policy(_) => "Policy",
-            Self::Authorized { .. } => "Authorized",
-            Self::QueueRead(_) => "QueueRead",
-            Self::Barrier => "Barrier",
-            Self::LateRoutes => "LateRoutes",
-            Self::PeerUp(_) => "PeerUp",
-            Self::PeerDown(_) => "PeerDown",
-            Self::Will(_) => "Will",
-            Self::Copy(_) => "Copy",
-            Self::Relieved(_) => "Relieved",
-            Self::Publish(_) => "Publish",
-            Self::Ingress(_) => "Ingress",
-            Self::Outputs(_) => "Outputs",
-            Self::CloseWindows(_) => "CloseWindows",
-            Self::Event(..) => "Event",
-            Self::Query(..) => "Query",
-            Self::Kick(_) => "Kick",
-            Self::Forgotten(_) => "Forgotten",
-            Self::Drain(_) => "Drain",
-            Self::Shutdown => "Shutdown",
-        })
-    }
-}
-
 /// A message of the node itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeMessage {
@@ -300,77 +127,6 @@ pub struct NodeMessage {
     pub payload: Bytes,
     /// Whether it is kept for later subscribers.
     pub retain: bool,
-}
-
-/// What a shard asks of the hub.
-#[derive(Debug)]
-pub enum HubMail {
-    /// A filter has its first subscriber at this node.
-    AddRoute(TopicFilter),
-    /// A filter has lost its last subscriber at this node.
-    RemoveRoute(TopicFilter),
-    /// What this node knows of a session, for the session's homes.
-    PutRegistry {
-        /// The session.
-        client: ClientKey,
-        /// Its entry, merged by the homes.
-        entry: Box<RegistryEntry>,
-    },
-    /// Speak of the messages of a client that has moved. That its trail is open is said only if it is.
-    Trail {
-        /// To whom; may be this node.
-        to: NodeKey,
-        /// What.
-        frame: Box<TrailFrame>,
-    },
-    /// A new session begins here.
-    Begun(SessionName),
-    /// Who owns this session?
-    Lookup {
-        /// Where to answer.
-        shard: ShardIndex,
-        /// The asker's number.
-        ticket: u64,
-        /// The session.
-        client: ClientKey,
-    },
-    /// A handover frame for another node.
-    Handover {
-        /// That node.
-        to: NodeKey,
-        /// The frame.
-        frame: Bytes,
-    },
-    /// A message that no disk holds, for another node: QoS 0.
-    Transient {
-        /// That node.
-        to: NodeKey,
-        /// Its class.
-        class: Class,
-        /// The encoded [`ForwardRecord`](crate::record::ForwardRecord).
-        record: Bytes,
-    },
-    /// How far are the routes of this node now?
-    RouteHead {
-        /// Where to answer.
-        shard: ShardIndex,
-        /// The asker's number.
-        token: u64,
-    },
-    /// Say [`Mail::Flushed`] when whatever was planned without the owner's routes up to `head` has
-    /// arrived.
-    Flush {
-        /// Whose routes.
-        owner: NodeKey,
-        /// Up to which operation.
-        head: RouteHead,
-    },
-    /// The answer to [`Mail::Barrier`].
-    Barrier,
-    /// Of Wills that outlive the node of their client.
-    Will(WillSaid),
-    /// Of second copies of sessions.
-    Copy(CopySaid),
 }
 
 /// A batch of this shard that was handed to the storage writer.

@@ -2,7 +2,7 @@
 //!
 //! | input | comes from | routed by |
 //! |---|---|---|
-//! | [`ToShard`] | other shards, the hub, the admin API | [`Shard::receive`] |
+//! | [`Mail`] | other shards, the hub, the admin API | [`Shard::receive`] |
 //! | [`Event`] | a client's packet | `handle_event` |
 //! | [`Timer`] | the clock | [`Shard::handle_timeout`] |
 //! | [`Job`] | work left from earlier turns | [`Shard::handle_more`] |
@@ -11,6 +11,7 @@
 //!
 //! Each is one exhaustive `match`. Start here to find the code that handles an input.
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Millis, Now};
 use verge_mqtt_proto::packet::ping::PINGRESP;
 use verge_mqtt_proto::session::Stored;
@@ -18,11 +19,11 @@ use verge_mqtt_proto::{AckKind, Event, ReasonCode};
 use verge_storage::StoreError;
 
 use crate::admission::Origin;
-use crate::mail::ToShard;
+use crate::mail::{HubMail, Mail};
 use crate::pressure::Slow;
 use crate::shard::access::consent::{self, Subject};
 use crate::shard::access::{metering, quota, realm_rate};
-use crate::shard::api::{Command, HubMail, Mail, Output, SessionNo, Ticket};
+use crate::shard::api::{Output, Ticket};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::publish::delayed::Delayed;
 use crate::shard::publish::fanout::Asker;
@@ -88,53 +89,7 @@ const LATE: std::time::Duration = std::time::Duration::from_millis(250);
 
 impl Shard {
     /// Mail from another shard, the hub or the administrator.
-    #[doc(hidden)]
-    pub fn receive(&mut self, mail: ToShard, now: Now) {
-        match mail {
-            ToShard::Released(mail) => self.receive_released(mail, now),
-            ToShard::Previews(previews) => {
-                self.shared.liveness.note(now.mono);
-                early::take_previews(self, previews, now);
-            }
-            ToShard::Outputs(outputs, author) => self.take_outputs(*outputs, author.as_ref(), now),
-            ToShard::ClaimOwnSessions => super::handover::offer::claim_own_sessions(self, now),
-            ToShard::KeepAlives(path, bulk) => set_options::apply(self, &bulk, path, now),
-            ToShard::KeepAlive(client, secs, reply) => {
-                reply(set_options::change_of(self, &client, secs, now))
-            }
-            ToShard::CountMovedSubscriptions(reply) => {
-                reply(self.sealed.subscriptions(|no| self.sessions.get(&no)))
-            }
-            ToShard::AddUsage(done) => {
-                metering::add_all_traffic(self, now);
-                done(now.mono);
-            }
-            ToShard::RoutesKnown => unrouted::begin(self),
-            ToShard::ReleaseQos0 => unrouted::release_qos0(self, now),
-            ToShard::ContactDropped(node) => {
-                self.peers.remove(&node);
-                self.partition.miss_no_more(node);
-            }
-            ToShard::FencePassed(upto) => super::handover::fence::passed(self, upto, now),
-            ToShard::Lease(client, mail) => super::handover::leases::take(self, &client, mail, now),
-            ToShard::Exclusive(answer) => consent::take_answer(self, Subject::Exclusive, &answer),
-            ToShard::Lost(no, count) => super::queue::losses::add(self, no, count, now),
-            ToShard::QueuesChanged => membership::review_all(self, now),
-            ToShard::Offer(offer) => workers::send::take_offer(self, *offer, now),
-            ToShard::Things(step) => things::commit(self, *step, now),
-            ToShard::Answer(to, answer) => things::answer(self, to, *answer, now),
-            ToShard::Command(command, done) => {
-                let is_found = admin_command::run(self, *command, now).is_some();
-                self.tally.flush(&self.shared);
-                done(is_found);
-            }
-            ToShard::Configure(config, _) => {
-                _ = admin_command::run(self, Command::Configure(config), now)
-            }
-        }
-    }
-
-    fn receive_released(&mut self, mail: Mail, now: Now) {
+    pub fn handle_mail(&mut self, mail: Mail, now: Now) {
         match mail {
             Mail::Deliver(deliveries) => {
                 self.shared.liveness.note(now.mono);
@@ -181,7 +136,6 @@ impl Shard {
                     self.publish_own(Origin::System, message, false, now);
                 }
             }
-            Mail::Outputs(outputs) => self.take_outputs(*outputs, None, now),
             Mail::Ingress(ingress) => self.handle_ingress(ingress, now),
             Mail::Event(event, fields) => self.tally.events.push(event, fields, None),
             Mail::CloseWindows(closing) => self.close_windows(closing, now),
@@ -196,6 +150,43 @@ impl Shard {
             }
             Mail::Forgotten(node) => self.peer_forgotten(node, now),
             Mail::Shutdown => self.shut_down(now),
+            Mail::Previews(previews) => {
+                self.shared.liveness.note(now.mono);
+                early::take_previews(self, previews, now);
+            }
+            Mail::Outputs(outputs, author) => self.take_outputs(*outputs, author.as_ref(), now),
+            Mail::ClaimOwnSessions => super::handover::offer::claim_own_sessions(self, now),
+            Mail::KeepAlives(path, bulk) => set_options::apply(self, &bulk, path, now),
+            Mail::KeepAlive(client, secs, reply) => {
+                reply(set_options::change_of(self, &client, secs, now))
+            }
+            Mail::CountMovedSubscriptions(reply) => {
+                reply(self.sealed.subscriptions(|no| self.sessions.get(&no)))
+            }
+            Mail::AddUsage(done) => {
+                metering::add_all_traffic(self, now);
+                done(now.mono);
+            }
+            Mail::RoutesKnown => unrouted::begin(self),
+            Mail::ReleaseQos0 => unrouted::release_qos0(self, now),
+            Mail::ContactDropped(node) => {
+                self.peers.remove(&node);
+                self.partition.miss_no_more(node);
+            }
+            Mail::FencePassed(upto) => super::handover::fence::passed(self, upto, now),
+            Mail::Lease(client, mail) => super::handover::leases::take(self, &client, mail, now),
+            Mail::Exclusive(answer) => consent::take_answer(self, Subject::Exclusive, &answer),
+            Mail::Lost(no, count) => super::queue::losses::add(self, no, count, now),
+            Mail::QueuesChanged => membership::review_all(self, now),
+            Mail::Offer(offer) => workers::send::take_offer(self, *offer, now),
+            Mail::Things(step) => things::commit(self, *step, now),
+            Mail::Answer(to, answer) => things::answer(self, to, *answer, now),
+            Mail::Command(command, done) => {
+                let is_found = admin_command::run(self, *command, now).is_some();
+                self.tally.flush(&self.shared);
+                done(is_found);
+            }
+            Mail::Configure(config, _) => admin_command::configure(self, *config, now),
         }
     }
 

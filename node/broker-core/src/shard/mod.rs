@@ -82,14 +82,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
+use verge_broker_types::events::EventBudget;
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::RouteHead;
 use verge_model::{ClientKey, MessageId, NodeKey, Now};
 
 use self::access::authorize::Authorizer;
 pub use self::access::authorize::BEYOND_GRANT;
-pub use self::access::capabilities as terms;
 use self::access::quota::Tenants;
-use self::api::{ConnId, ConnectionInfo, HubMail, Output, SessionNo, ShardConfig};
+use self::api::{ConnId, ConnectionInfo, Output, ShardConfig};
 use self::connection::Conn;
 use self::connection::buffer_pool::Spare;
 use self::connection::listener::{Listener, Listeners};
@@ -97,7 +98,6 @@ use self::connection::positions::Positions;
 pub use self::connection::streams;
 use self::connection::streams::received::Repeats;
 use self::handover::drain::Drain;
-pub use self::handover::history as journal;
 use self::handover::history::Journal;
 use self::handover::offer::Offers;
 use self::handover::peer_events::PeerEvents;
@@ -126,7 +126,6 @@ use self::queue::prefetch::Reads;
 use self::registry::lookup::Lookup;
 use self::registry::tombstones::{Ended, Pointers};
 use self::replication::recovery_reply::Gathering;
-pub use self::replication::sender as copying;
 use self::replication::sender::Filling;
 use self::session::Session;
 use self::session::index::Open;
@@ -137,8 +136,7 @@ use self::turn::counters::Tally;
 use self::turn::scheduler::Pace;
 use self::turn::timers::{Timer, Timers};
 pub(crate) use self::workers::shard_of_worker;
-use crate::extension::events::EventBudget;
-use crate::mail::ShardAction;
+use crate::mail::HubMail;
 use crate::planner::Planner;
 use crate::shared::NodeShared;
 use crate::spread::Numbers;
@@ -462,7 +460,7 @@ impl Shard {
             things::end_turn(self);
         }
         if self.shared.leases.holdings.take_need_for_mail() {
-            self.turn.outputs.push_back(ShardAction::Hub(crate::mail::ToHub::Leases));
+            self.turn.outputs.push_back(Output::Hub(crate::mail::HubMail::Leases));
         }
         self.turn.close(&self.shared.copies, now.mono);
         self.tally.flush(&self.shared);
@@ -484,8 +482,7 @@ impl Shard {
 
     /// The next thing for the driver to do, in order.
     #[inline]
-    #[doc(hidden)]
-    pub fn poll_action(&mut self) -> Option<ShardAction> {
+    pub fn poll_output(&mut self) -> Option<Output> {
         self.turn.outputs.pop_front()
     }
 

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_model::Now;
-use verge_model::internal::RULE_PRINCIPAL;
+use verge_model::principal::RULE_PRINCIPAL;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Stored, StreamTag};
 use verge_mqtt_proto::{Connect, QoS, TopicName};
@@ -18,13 +19,13 @@ use verge_storage::Promise;
 use verge_things::{Answer, Commit, Operation, Order, Request};
 
 use crate::admission::{Draft, Origin, admit};
-use crate::mail::{ShardAction, ToShard};
+use crate::mail::Mail;
 use crate::planner::Plan;
 use crate::rules::Custody;
 use crate::rules::run::{Outcome, Run};
 use crate::shard::Shard;
 use crate::shard::access::authorize::{Authorizer, Check};
-use crate::shard::api::{ConnId, Delivery, Output, SessionNo, ShardIndex};
+use crate::shard::api::{ConnId, Delivery, Output};
 use crate::shard::connection::Conn;
 use crate::shard::publish::Source;
 use crate::shard::session::Session;
@@ -230,8 +231,8 @@ pub(super) fn committed(shard: &mut Shard, answers: Vec<(u64, Answer)>, now: Now
                 answer(shard, it, given, now)
             }
             Some(Waiter::Client(it)) => {
-                let mail = ToShard::Answer(it, given.into());
-                shard.turn.outputs.push_back(ShardAction::Mail(it.shard, mail));
+                let mail = Mail::Answer(it, given.into());
+                shard.turn.outputs.push_back(Output::Mail { to: it.shard, mail });
             }
             Some(Waiter::Call(call)) => call(given),
             None => {}

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_mesh_proto::Channel;
 use verge_mesh_proto::settings::Setting;
 use verge_model::{Millis, Now};
@@ -10,8 +11,8 @@ use verge_things::{Output, Things};
 
 use super::{Input, Running, ThingSettings};
 use crate::components::things::{self as component, Change};
-use crate::mail::{ToHub, ToShard};
-use crate::shard::api::{ConnId, SessionNo, ShardIndex};
+use crate::mail::{HubMail, Mail};
+use crate::shard::api::ConnId;
 use crate::shared::NodeShared;
 
 /// The client that waits for an answer.
@@ -39,9 +40,9 @@ pub struct ThingDriver {
 #[derive(Default)]
 pub struct ThingTurn {
     /// Mail for the hub.
-    pub hub: Vec<ToHub>,
+    pub hub: Vec<HubMail>,
     /// Mail for the first shard.
-    pub shard: Vec<ToShard>,
+    pub shard: Vec<Mail>,
     /// When the next turn is due without an input.
     pub due: Option<Millis>,
 }
@@ -67,7 +68,6 @@ impl ThingDriver {
     }
 
     /// Takes all inputs and makes one step. It may wait for the disk.
-    #[doc(hidden)]
     pub fn step(&mut self, now: Now) -> ThingTurn {
         let inputs = std::mem::take(&mut *self.shared.things.inputs.lock());
         inputs.into_iter().for_each(|it| self.take(it, now.mono));
@@ -81,9 +81,8 @@ impl ThingDriver {
         *shared.things.overview.lock() = core.overview().into();
         while let Some(output) = core.poll_output() {
             match output {
-                Output::Send(to, frame) => mail.hub.push(ToHub::Send(to, Channel::Things, frame)),
-                Output::Commit(step) => mail.shard.push(ToShard::Things(step.into())),
-                _ => {}
+                Output::Send(to, frame) => mail.hub.push(HubMail::Send(to, Channel::Things, frame)),
+                Output::Commit(step) => mail.shard.push(Mail::Things(step.into())),
             }
         }
         mail

@@ -10,7 +10,7 @@
 //! | `unattended` | bounds the requests that no client waits for |
 
 pub(crate) mod access;
-pub(crate) mod driver;
+pub mod driver;
 mod unattended;
 
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use verge_mesh_proto::settings::Setting;
-use verge_model::internal::RULE_PRINCIPAL;
+use verge_model::principal::RULE_PRINCIPAL;
 use verge_model::{NodeKey, Principal};
 use verge_things::view::Overview;
 use verge_things::{Answer, Members, Request, Reserved, SETTING_PREFIX, grant_topic};
@@ -31,7 +31,6 @@ pub(crate) use self::driver::Requester;
 pub use self::driver::ThingDriver;
 pub(crate) use self::unattended::Unattended;
 use crate::components::{Inbound, Peer};
-pub use crate::released::ThingMail;
 use crate::shared::NodeShared;
 
 /// The `clientid` of the node's messages in rules.
@@ -46,7 +45,6 @@ pub(crate) const REQUEST_BYTES: usize = 4 * 1024;
 
 /// The node's settings for shadows and jobs.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct ThingSettings {
     /// Users that may use any thing.
     pub backends: Vec<String>,

@@ -9,13 +9,13 @@ mod well_known;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::RwLock;
-use verge_broker_types::filter::overlap;
-pub use verge_broker_types::scope::Scope;
+use verge_access::readable::filters::overlap;
+use verge_broker_types::queue::QueuePolicy;
+use verge_broker_types::scope::Scope;
 use verge_model::{Class, Mutation};
 use verge_mqtt_proto::TopicFilter;
 use verge_storage::promise::Promise;
 
-use crate::extension::queue::QueuePolicy;
 use crate::router::parts::FilterParts;
 use crate::router::trie::LevelTrie;
 
@@ -131,7 +131,6 @@ impl TopicRules {
     }
 
     /// The same at a node where some publishers are promised this much.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_publishers(self, publishers: Option<Promise>) -> Self {
         Self { publishers, ..self }

@@ -15,10 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use verge_model::Extent;
-use verge_storage::internal::meta;
 use verge_storage::key::{KeyBuf, KeyRange};
 use verge_storage::record::MessageRecord;
-use verge_storage::{Batch, Family, Op, Store, StoreError};
+use verge_storage::{Batch, Family, Op, Store, StoreError, meta};
 
 pub(crate) use self::qos0::HeldQos0;
 use crate::leaves::Served;

@@ -4,12 +4,11 @@
 //! shard that reports an interval writes its row in the same batch as the rules' rows.
 
 use serde::{Deserialize, Serialize};
-use verge_storage::internal::meta;
+use verge_broker_types::ids::ShardIndex;
 use verge_storage::key::KeyBuf;
-use verge_storage::{Family, KeyRange, Op, Store, StoreError};
+use verge_storage::{Family, KeyRange, Op, Store, StoreError, meta};
 
 use super::Report;
-use crate::shard::api::ShardIndex;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Checkpoint {

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use verge_broker_types::ids::ShardIndex;
 use verge_model::{Incarnation, Millis, UnixMillis};
 use verge_storage::{Op, Store, StoreError};
 
 use self::checkpoint::Checkpoint;
-use crate::shard::api::ShardIndex;
 
 /// Most realms with an account of their own.
 const ACCOUNTS_MAX: usize = 4_096;
@@ -25,7 +25,6 @@ const OTHERS: &str = "*";
 
 /// Something that a realm uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Amount {
     /// Added in milliseconds.
     ConnectionSeconds,

@@ -3,12 +3,11 @@
 #[cfg(test)]
 mod tests;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Circle, NodeKey, Now, Point, Reach, UnixMillis};
+use verge_warnings::v2x::V2x;
 use verge_warnings::{Host, Retained};
-pub use verge_warnings::{Settings, SiteView, WarningView, Warnings};
 
-use crate::extension::V2x;
-use crate::shard::api::SessionNo;
 use crate::shared::NodeShared;
 
 impl Host for NodeShared {

@@ -3,17 +3,19 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use verge_broker_types::message::message_to_record;
 use verge_model::{Class, Hlc, LatLon, Millis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{QoS, TopicFilter, TopicName};
 use verge_storage::record::RetainedRecord;
 use verge_storage::{Batch, Family, KeyRange, MemoryStore, Store as _};
+use verge_warnings::Settings;
 use verge_warnings::accept::{Privilege, Publisher, Refusal};
 use verge_warnings::record::Record;
+use verge_warnings::v2x::V2x;
 
 use super::*;
-use crate::extension::{Extensions, V2x};
-use crate::record::message_to_record;
+use crate::extension::Extensions;
 
 const START: u64 = 1_800_000_000_000;
 

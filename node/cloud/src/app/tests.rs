@@ -151,7 +151,7 @@ impl Place {
             loader.set(&setting).unwrap();
         }
         settings.iter().for_each(|setting| loader.set(setting).unwrap());
-        let config = loader.finish(Role::Cloud).unwrap().config;
+        let config = loader.resolve(Role::Cloud).unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
@@ -184,7 +184,12 @@ impl Place {
 async fn start_patiently(config: Config) -> App {
     let give_up = Instant::now() + Duration::from_secs(10);
     loop {
-        match App::start(config.clone()).await {
+        match App::start(
+            std::sync::Arc::new(verge_service::fleet::Managed::fixed(&config)),
+            config.clone(),
+        )
+        .await
+        {
             Ok(app) => return app,
             Err(error) => assert!(Instant::now() < give_up, "{error}"),
         }

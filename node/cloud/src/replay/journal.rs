@@ -15,7 +15,7 @@ use object_store::{ObjectStore, ObjectStoreExt as _};
 use verge_lake::delta::DeltaSink;
 use verge_lake::lake::LakeError;
 use verge_lake::replays::{REPLAYS, WRITTEN};
-use verge_model::internal::hash::fnv1a;
+use verge_model::hash::fnv1a;
 use verge_runtime::clock::wall;
 
 /// For how long the writes that have succeeded are kept, and how many for each sink.

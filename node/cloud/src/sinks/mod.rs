@@ -26,8 +26,8 @@ use serde::Serialize;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use verge_broker_types::spans::Spans;
+use verge_config::Config;
 use verge_config::dataflow::{SinkKind, SinkSection};
-use verge_config::internal::{AddedSink, Configuration};
 use verge_lake::delta::DeltaSink;
 use verge_mesh_proto::uplink::{Frame, SINK_PREFIX};
 use verge_model::NodeKey;
@@ -97,7 +97,7 @@ pub(crate) struct Sinks {
 impl Sinks {
     /// Starts a task for each sink. None has to be reachable.
     pub(crate) fn start(
-        config: &Configuration,
+        config: &Config,
         (lake, spans): (&DeltaSink, &Arc<Spans>),
         (held, replayers): (&Held, &mut Replayers),
         clock: Clock,
@@ -106,10 +106,9 @@ impl Sinks {
         let (answer, answers) = mpsc::channel(ANSWERS_MAX);
         let peer_time = PeerTime::default();
         for (index, section) in config.sinks.iter().enumerate() {
-            let added = config.added.sink(index);
             let (name, kind) = (section.name.clone(), section.kind.as_str());
             let (view, reader) = watch::channel(SinkView { name, kind, ..SinkView::default() });
-            open(index, (section, &added), lake)?;
+            open(index, section, lake)?;
             let (inbox, frames) = inbox::channel();
             let replays = replayers.add(format!("{SINK_PREFIX}{}", section.name));
             let gate = held.gate(&leases::of_sink(&section.name));
@@ -122,16 +121,15 @@ impl Sinks {
             let start = move || {
                 let ((section, lake, spans, answer, view), inputs, stall) =
                     (parts.clone(), Arc::clone(&inputs), stall.clone());
-                let (added, gaps, time) = (added.clone(), gaps.clone(), time.clone());
+                let (gaps, time) = (gaps.clone(), time.clone());
                 async move {
-                    let keys = (&section, &added);
                     let writer = Writer::new(
-                        open(index, keys, &lake)?,
-                        keys,
+                        open(index, &section, &lake)?,
+                        &section,
                         (lake, spans),
                         (view.clone(), stall, gaps.clone()),
                     );
-                    task::Task::new(keys, writer, answer, (view, gaps), (clock, time))
+                    task::Task::new(&section, writer, answer, (view, gaps), (clock, time))
                         .run(&mut *inputs.lock().await)
                         .await;
                     Ok(())
@@ -245,27 +243,13 @@ impl SinkViews {
 /// # Errors
 /// One line with the cause.
 pub async fn check(index: usize, section: &SinkSection, lake: &DeltaSink) -> Result<(), String> {
-    check_with(index, (section, &AddedSink::default()), lake).await
-}
-
-/// The same with the added keys.
-#[doc(hidden)]
-pub async fn check_with(
-    index: usize,
-    (section, added): (&SinkSection, &AddedSink),
-    lake: &DeltaSink,
-) -> Result<(), String> {
-    verge_sinks::sink::within(section.timeout.0.0, open(index, (section, added), lake)?.check())
+    verge_sinks::sink::within(section.timeout.0.0, open(index, section, lake)?.check())
         .await
         .map_err(|it| it.to_string())
 }
 
 #[allow(unused_variables, reason = "which sinks need the lake or a secret depends on features")]
-fn open(
-    index: usize,
-    (section, added): (&SinkSection, &AddedSink),
-    lake: &DeltaSink,
-) -> Result<Box<dyn Sink>, String> {
+fn open(index: usize, section: &SinkSection, lake: &DeltaSink) -> Result<Box<dyn Sink>, String> {
     verge_connect::web::install_provider();
     let key = format!("sinks[{index}]");
     let secret = Secret::load(&key, section.secret_file.as_deref(), section.secret_env.as_deref())?;
@@ -279,13 +263,13 @@ fn open(
         #[cfg(feature = "influxdb")]
         SinkKind::Influxdb => verge_sinks::influxdb::open(section, secret),
         #[cfg(feature = "kafka")]
-        SinkKind::Kafka => verge_sinks::kafka::open_with(section, added, secret),
+        SinkKind::Kafka => verge_sinks::kafka::open(section, secret),
         #[cfg(feature = "mongodb")]
         SinkKind::Mongodb => verge_sinks::mongodb::open(section, secret),
         #[cfg(feature = "mysql")]
-        SinkKind::Mysql => verge_sinks::mysql::open_with(section, added, secret),
+        SinkKind::Mysql => verge_sinks::mysql::open(section, secret),
         #[cfg(feature = "postgres")]
-        SinkKind::Postgres => verge_sinks::postgres::open_with(section, added, secret),
+        SinkKind::Postgres => verge_sinks::postgres::open(section, secret),
         #[cfg(feature = "redis")]
         SinkKind::Redis => verge_sinks::redis::open(section, secret),
         other => Err(format!("type: {}", MissingFeature::new(other.as_str()))),

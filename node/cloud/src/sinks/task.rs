@@ -7,7 +7,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until};
 use verge_broker_types::row_marks::micros;
 use verge_config::dataflow::SinkSection;
-use verge_config::internal::AddedSink;
 use verge_lake::commit::unpack;
 use verge_mesh_proto::uplink::rewind::{Extent, Wish, tail_of, with_tail};
 use verge_mesh_proto::uplink::{
@@ -65,7 +64,7 @@ pub(super) struct Task {
 
 impl Task {
     pub(super) fn new(
-        (section, added): (&SinkSection, &AddedSink),
+        section: &SinkSection,
         writer: Writer,
         answers: mpsc::Sender<Addressed>,
         (view, gaps): (watch::Sender<SinkView>, Gaps),
@@ -86,7 +85,7 @@ impl Task {
             view,
             clock,
             peer_time,
-            order: Order::new(added.order_wait.0.0),
+            order: Order::new(section.order_wait.0.0),
             gaps,
             verify_at: Millis(0),
             offered: BTreeMap::new(),

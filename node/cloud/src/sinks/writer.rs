@@ -14,7 +14,6 @@ use verge_broker_types::row_marks::RowMarks;
 use verge_broker_types::rules::RowSource;
 use verge_broker_types::spans::{Span, Spans, Step};
 use verge_config::dataflow::SinkSection;
-use verge_config::internal::AddedSink;
 use verge_lake::delta::DeltaSink;
 use verge_lake::ingest::StreamRows;
 use verge_mesh_proto::uplink::StreamKey;
@@ -73,7 +72,7 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn new(
         store: Box<dyn Sink>,
-        (section, added): (&SinkSection, &AddedSink),
+        section: &SinkSection,
         (lake, spans): (DeltaSink, Arc<Spans>),
         (view, stall, gaps): (watch::Sender<SinkView>, Stall, Gaps),
     ) -> Self {
@@ -83,7 +82,7 @@ impl Writer {
             name,
             id_field,
             trace_field: section.trace_field.clone(),
-            order_field: added.order_field.clone(),
+            order_field: section.order_field.clone(),
             value_field: (Template::parse(&section.value).ok())
                 .and_then(|it| it.only_field().map(str::to_owned)),
             spans,

@@ -4,22 +4,22 @@ use std::time::Duration;
 use verge_model::Role;
 
 use super::*;
-use crate::{ConfigError, check};
+use crate::ConfigError;
 
-fn loaded(settings: &[&str]) -> Result<Loaded, ConfigError> {
+fn loaded(settings: &[&str]) -> Result<Config, ConfigError> {
     let mut loader = Loader::new();
     for setting in settings {
         loader.set(setting)?;
     }
-    loader.finish(Role::Rsu)
+    loader.resolve(Role::Rsu)
 }
 
-fn file(text: &str) -> Result<Loaded, ConfigError> {
+fn file(text: &str) -> Result<Config, ConfigError> {
     let file = tempfile::Builder::new().prefix("x").suffix(".toml").tempfile().unwrap();
     fs::write(file.path(), text).unwrap();
     let mut loader = Loader::new();
     loader.file(file.path())?;
-    loader.finish(Role::Rsu)
+    loader.resolve(Role::Rsu)
 }
 
 #[test]
@@ -30,9 +30,9 @@ fn shipped_files_parse_and_fit_together() {
     {
         let mut loader = Loader::new();
         loader.file(&folder.join(name)).unwrap();
-        let loaded = loader.finish(Role::Rsu).unwrap_or_else(|error| panic!("{name}: {error}"));
-        check(&loaded.config).unwrap_or_else(|error| panic!("{name}: {error}"));
-        assert_eq!(loaded.config.node.role, role, "{name}");
+        let loaded = loader.resolve(Role::Rsu).unwrap_or_else(|error| panic!("{name}: {error}"));
+        loaded.clone().checked().unwrap_or_else(|error| panic!("{name}: {error}"));
+        assert_eq!(loaded.node.role, role, "{name}");
     }
 }
 
@@ -71,7 +71,8 @@ fn later_layers_win() {
     ];
     loader.env(env.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())));
     loader.set("handover.linger=3s").unwrap();
-    let Loaded { config, sources } = loader.finish(Role::Rsu).unwrap();
+    let config = loader.resolve(Role::Rsu).unwrap();
+    let sources = &config.origins;
     let secs = |text: &crate::text::Text<crate::text::Span>| text.0.0.as_secs();
     assert_eq!(secs(&config.handover.hold), 1);
     assert_eq!(secs(&config.handover.lookup), 2);
@@ -84,8 +85,8 @@ fn later_layers_win() {
 
 #[test]
 fn the_role_brings_its_profile_wherever_it_was_set() {
-    let rsu = loaded(&[]).unwrap().config;
-    let regional = loaded(&["queue.bytes_max=5", "node.role=regional"]).unwrap().config;
+    let rsu = loaded(&[]).unwrap();
+    let regional = loaded(&["queue.bytes_max=5", "node.role=regional"]).unwrap();
     assert!(regional.queue.output_bytes_high > rsu.queue.output_bytes_high);
     assert_eq!(regional.queue.bytes_max, 5);
 }
@@ -101,14 +102,13 @@ fn texts_of_the_command_line_take_the_shape_of_their_key() {
         "listeners=tcp://127.0.0.1:1,tcp://127.0.0.1:2",
         "node.position=48.1,11.5",
     ])
-    .unwrap()
-    .config;
+    .unwrap();
     assert_eq!(config.node.id.as_str(), "7");
     assert!(config.mesh.dev && config.mesh.join.len() == 2);
     assert_eq!(config.uplink.select, ["#"]);
     assert_eq!((config.session.receive_maximum, config.listeners.len()), (10, 2));
     assert_eq!(config.node.position.unwrap().0.lat, 48.1);
-    let listed = loaded(&["uplink.select=[\"a,b\", \"c\"]"]).unwrap().config;
+    let listed = loaded(&["uplink.select=[\"a,b\", \"c\"]"]).unwrap();
     assert_eq!(listed.uplink.select, ["a,b", "c"]);
 }
 
@@ -144,7 +144,7 @@ fn a_file_may_have_a_byte_order_mark_or_be_utf_16() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), bytes).unwrap();
         let mut loader = Loader::new();
-        loader.file(file.path()).map(|()| loader.finish(Role::Rsu).unwrap().config.node.region)
+        loader.file(file.path()).map(|()| loader.resolve(Role::Rsu).unwrap().node.region)
     };
     let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
@@ -167,7 +167,7 @@ fn defaults_fit_under_the_ceiling_of_memory_and_what_is_set_stays() {
         let mut loader = Loader::new();
         loader.set(&format!("node.memory_bytes_max={}", ceiling_mib << 20)).unwrap();
         loader.set("storage.cache_bytes=33554432").unwrap();
-        let Config { storage, retained, .. } = loader.finish(Role::Rsu).unwrap().config;
+        let Config { storage, retained, .. } = loader.resolve(Role::Rsu).unwrap();
         [storage.write_buffer_bytes, retained.bytes_max, storage.cache_bytes].map(|it| it >> 20)
     };
     assert_eq!(mib_with(384), [48, 64, 32], "a roadside unit has room for its profile");

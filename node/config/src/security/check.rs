@@ -239,7 +239,7 @@ mod tests {
         ] {
             let mut loader = Loader::new();
             loader.set(setting).unwrap();
-            let checked = loader.finish(Role::Rsu).and_then(|it| crate::check(&it.config));
+            let checked = loader.resolve(Role::Rsu).and_then(crate::Config::checked).map(drop);
             let said = checked.unwrap_err().to_string();
             assert!(said.contains(wanted) && !said.contains("hunter2"), "{setting}: {said}");
         }

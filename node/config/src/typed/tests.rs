@@ -2,9 +2,9 @@ use serde_json::{Value, json};
 use verge_model::Role;
 
 use crate::keys::{self, KEYS, Kind};
-use crate::{Config, Loader, tables};
+use crate::{Loader, tables};
 
-fn from_file(text: &str) -> Result<Config, String> {
+fn from_file(text: &str) -> Result<Value, String> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), text).unwrap();
     let mut loader = Loader::new();
@@ -12,12 +12,12 @@ fn from_file(text: &str) -> Result<Config, String> {
     finish(loader)
 }
 
-fn finish(loader: Loader) -> Result<Config, String> {
-    loader.finish(Role::Rsu).map(|loaded| loaded.config).map_err(|error| error.to_string())
+fn finish(loader: Loader) -> Result<Value, String> {
+    loader.resolve(Role::Rsu).map(|config| config.tree()).map_err(|error| error.to_string())
 }
 
 /// The configuration with one key set, in a sample entry if the key belongs to a list of tables.
-fn with(key: &str, value: Value) -> Result<Config, String> {
+fn with(key: &str, value: Value) -> Result<Value, String> {
     let mut loader = Loader::new();
     match key.rsplit_once('.').filter(|(list, _)| keys::kind(list) == Some(Kind::Tables)) {
         Some((list, field)) => {

@@ -228,7 +228,6 @@ impl Connection {
     }
 
     /// Changes the Keep Alive of an accepted client, whose silence counts from now.
-    #[doc(hidden)]
     pub fn set_keep_alive(&mut self, secs: u16, now: Millis) {
         self.keep_alive = KeepAlive::new(secs, now);
     }

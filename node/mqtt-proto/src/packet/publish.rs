@@ -8,8 +8,8 @@ use std::ops::Deref;
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
-use verge_model::internal::writer::Writer;
 use verge_model::limits::MQTT_REMAINING_LENGTH_MAX;
+use verge_model::writer::Writer;
 
 use super::PacketType;
 use super::fields::{PacketId, QoS};
@@ -386,14 +386,12 @@ impl KeptProperties {
     }
 
     /// Known of a client's retained message in a mesh. No subscriber is told.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn writer(&self) -> Option<Writer> {
         self.0.as_deref()?.writer
     }
 
-    #[doc(hidden)]
     pub fn set_writer(&mut self, writer: Writer) {
         self.0.get_or_insert_default().writer = Some(writer);
     }

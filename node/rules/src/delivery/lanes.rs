@@ -36,7 +36,6 @@ const AHEAD_MAX: usize = 64;
 
 /// Which rows a driver reads next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reading {
     /// Those after the last that it read in order.
     InOrder,

@@ -20,7 +20,6 @@ const SPAN_AFTER_FAULT: usize = 128;
 
 /// The rows of an attempt that the destination names as the cause of its failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Faults {
     /// Their places in the attempt, and their errors.
     pub rows: Vec<DeadLetter<usize>>,

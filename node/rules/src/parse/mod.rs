@@ -217,8 +217,7 @@ impl Parser<'_> {
                 return refuse("that prefix is only for subscriptions");
             }
             Ok(_)
-                if Event::is_topic(&filter)
-                    && crate::event::AnyEvent::matching(&filter).next().is_none() =>
+                if Event::is_topic(&filter) && crate::Event::matching(&filter).next().is_none() =>
             {
                 return refuse("no such event");
             }

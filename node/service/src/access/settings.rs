@@ -192,14 +192,12 @@ impl Settings {
     }
 
     /// How many keys there are, with the removed ones.
-    #[doc(hidden)]
     #[must_use]
     pub fn count(&self) -> usize {
         self.known.lock().keys.len()
     }
 
     /// Like [`Self::sign`], in a mesh that can have `mesh_max` settings.
-    #[doc(hidden)]
     pub fn sign_within(
         &self,
         changes: Vec<Change>,

@@ -345,7 +345,7 @@ mod tests {
     fn config(settings: &[&str]) -> Config {
         let mut loader = verge_config::Loader::new();
         settings.iter().for_each(|setting| loader.set(setting).unwrap());
-        loader.finish(verge_model::Role::Rsu).unwrap().config
+        loader.resolve(verge_model::Role::Rsu).unwrap()
     }
 
     async fn admits(guard: &Guard, peer: [u8; 4], path: &str, header: &[&str]) -> bool {

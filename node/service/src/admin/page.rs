@@ -120,7 +120,6 @@ impl ApiError {
     }
 
     /// Its cause.
-    #[doc(hidden)]
     #[must_use]
     pub fn text(&self) -> &str {
         &self.line

@@ -126,7 +126,6 @@ pub struct Remote {
 }
 
 /// How a frame gets to another node.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
     Link,
@@ -140,7 +139,6 @@ pub struct Inbox(mpsc::Sender<(NodeId, Bytes)>);
 
 /// A request to another node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Call {
     /// The HTTP method.
     pub method: String,
@@ -152,7 +150,6 @@ pub struct Call {
 
 /// Its status and JSON body.
 #[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Reply {
     /// The HTTP status.
     pub status: u16,
@@ -205,13 +202,11 @@ impl Remote {
     }
 
     /// Lets this node open and accept tunnels.
-    #[doc(hidden)]
     pub fn prove_with(&self, prover: Arc<dyn Prover>) {
         *self.tunnels.lock() = Some(Tunnels::new(self.own, prover));
     }
 
     /// Like [`Self::ask`]. `time` begins when the call is sent.
-    #[doc(hidden)]
     pub async fn ask_by(
         &self,
         way: Way,
@@ -503,7 +498,7 @@ mod tests {
 
     #[test]
     fn security_without_peers_only_issuers_kick_trace_and_query() {
-        let mut config = verge_config::Loader::new().finish(verge_model::Role::Rsu).unwrap().config;
+        let mut config = verge_config::Loader::new().resolve(verge_model::Role::Rsu).unwrap();
         let (office, road): (NodeId, NodeId) = ("office".parse().unwrap(), "road".parse().unwrap());
         let requests = [
             (Method::GET, "/api/v1/clients"),

@@ -145,7 +145,6 @@ impl AdminServer {
     }
 
     /// The same, with TLS at its public address: by `own`, or else with the admin address's certificate.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_public_tls(self, own: Option<Arc<rustls::ServerConfig>>) -> Self {
         let (guard, first) = (Arc::clone(&self.guard), self.guard.tls());

@@ -38,7 +38,6 @@ type Opening = Pin<Box<dyn Future<Output = Result<Box<dyn Transport>, String>> +
 
 /// What a bridge's task has to act on.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Report {
     /// The broker has accepted the connection, or a row.
     Working,

@@ -35,7 +35,6 @@ const CLOCK_SET: UnixMillis = UnixMillis(1_577_836_800_000);
 
 /// Why a row or a message does not cross a bridge.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum MappingError {
     /// A template gives no valid value.
     #[error("{0}")]

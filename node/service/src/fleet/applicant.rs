@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use verge_config::{Config, Loaded};
+use verge_config::Config;
 use verge_mesh::enrol::{OwnKey, Session, SessionError};
 use verge_mesh_proto::grants::Grant;
 use verge_mesh_proto::settings::Setting;
@@ -121,9 +121,9 @@ impl Credentials {
 }
 
 /// Enrols a node before its start. Unless it has a certificate, it waits until the issuer can be reached.
-pub(super) fn enrol(managed: &Managed, own: &Loaded, token_file: &Path) -> Result<(), FleetError> {
-    let (token, config, addresses) = (Token::read(token_file)?, &own.config, seeds(&own.config));
-    let name = if own.sources.contains_key("node.id") { &config.node.id } else { &token.node };
+pub(super) fn enrol(managed: &Managed, own: &Config, token_file: &Path) -> Result<(), FleetError> {
+    let (token, config, addresses) = (Token::read(token_file)?, &own, seeds(own));
+    let name = if own.origins.contains_key("node.id") { &config.node.id } else { &token.node };
     let (key, mut pause, mut told) = (key_for(managed, &token, name)?, RETRY.0, String::new());
     let (runtime, began) =
         (tokio::runtime::Builder::new_current_thread().enable_all().build(), instant());

@@ -8,7 +8,6 @@ use tokio::time::{sleep, timeout};
 use utoipa::ToSchema;
 use verge_config::Config;
 use verge_config::fleet::GrantMode;
-use verge_config::internal::Configuration;
 use verge_config::load::MESH;
 use verge_mesh_proto::grants::Excess;
 use verge_model::{NodeId, Role};
@@ -32,12 +31,10 @@ pub(super) const RETRY: Duration = Duration::from_secs(30);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Stands for a new program among the keys of a [`Preview`].
-#[doc(hidden)]
 pub const PROGRAM: &str = "the program";
 
 /// What a revision would do at one node.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Preview {
     /// Keys that change without a restart.
     pub reloads: Vec<String>,
@@ -58,8 +55,8 @@ pub struct Preview {
 /// The way from the active layer to the wanted one.
 struct Plan {
     wanted: Wanted,
-    before: Configuration,
-    after: Configuration,
+    before: Config,
+    after: Config,
     reloads: Vec<String>,
     restarts: Vec<String>,
 }
@@ -114,12 +111,7 @@ async fn end_trial(fleet: &Fleet, host: &dyn Host) {
     let Some(Trial { layer, issuer, peers, .. }) = trial else { return };
     fleet.set_state(ConfigState::Restarting, None);
     let good = managed.state.lock().good.clone();
-    let limit = managed
-        .load_with(&good)
-        .map_or_else(|_| host.config(), |it| it.config)
-        .fleet
-        .rejoin_timeout
-        .0;
+    let limit = managed.load_with(&good).unwrap_or_else(|_| host.config()).fleet.rejoin_timeout.0;
     let rejoining = rejoin((fleet, host), issuer.as_ref(), peers, Report::Rejoined);
     let kept = timeout(limit.0, rejoining).await.map(|()| {
         managed.update(|state| (state.good, state.trial, state.failure) = (layer, None, None))
@@ -293,7 +285,7 @@ impl Fleet {
                 );
                 let has_variable = std::env::var(LOG_VARIABLE).is_ok_and(|it| !it.is_empty());
                 overridden.retain(|key| {
-                    after.sources.get(key).is_some_and(|it| *it != MESH)
+                    after.origins.get(key).is_some_and(|it| *it != MESH)
                         || key == "log.level" && has_variable
                         || *key == offer && !takes_offer
                 });
@@ -387,7 +379,7 @@ impl Fleet {
         let urls = |config: &Config| {
             config.listeners.iter().map(|it| it.url.0.to_string()).collect::<Vec<_>>()
         };
-        let has_moved = urls(&before) != urls(&after.config) && before.node.role != Role::Cloud;
+        let has_moved = urls(&before) != urls(&after) && before.node.role != Role::Cloud;
         let changed = before.differences(&after).into_iter();
         let (reloads, restarts) =
             changed.partition(|key| is_live(key) && !(key == "listeners" && has_moved));
@@ -396,7 +388,7 @@ impl Fleet {
 
     /// Refuses a change after which the mesh would refuse this node, or this node its issuer.
     fn check_access(&self, plan: &Plan, issuer: &NodeId) -> Result<(), FleetError> {
-        let Config { settings, admin, fleet, node, .. } = &plan.after.config;
+        let Config { settings, admin, fleet, node, .. } = &plan.after;
         let changes = |key: &str| plan.restarts.iter().chain(&plan.reloads).any(|it| it == key);
         if changes("settings.issuers") && !settings.issuers.contains(issuer) {
             return Err(FleetError::LocksOut("settings.issuers", issuer.clone()));
@@ -428,7 +420,7 @@ impl Fleet {
 impl Plan {
     /// Fails with the first problem that the change would add.
     fn check(&self, host: &dyn Host) -> Result<(), FleetError> {
-        let mut problems = host.problems(&self.after.config);
+        let mut problems = host.problems(&self.after);
         if !problems.is_empty() {
             let known = host.problems(&self.before);
             problems.retain(|it| !known.contains(it));

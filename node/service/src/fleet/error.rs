@@ -13,7 +13,6 @@ pub type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 /// One line for the operator.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum FleetError {
     /// A key or value is wrong.
     #[error(transparent)]

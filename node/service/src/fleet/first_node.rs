@@ -33,7 +33,6 @@ pub fn enrol_first_node(
 ///
 /// # Errors
 /// As there.
-#[doc(hidden)]
 pub fn found_mesh(
     local: impl Local,
     hosts: Vec<String>,
@@ -41,7 +40,7 @@ pub fn found_mesh(
     invites: &[(Invite, Role)],
 ) -> Result<Vec<String>, FleetError> {
     let (managed, own) = Managed::open(Box::new(local))?;
-    let (config, node, dir) = (&own.config, &own.config.node.id, &managed.dir);
+    let (config, node, dir) = (&own, &own.node.id, &managed.dir);
     let issuer =
         Issuer::open(config, dir.clone())?.ok_or(Cause::from("fleet.ca_dir is not set"))?;
     let mut grant = Grant::new(config.node.role, config.node.region.clone());
@@ -70,8 +69,7 @@ pub fn found_mesh(
     let first = history.next(node.clone(), BY_INIT.to_owned(), edits);
     let mut changes: Vec<_> = first.iter().flat_map(|it| history.settings_for(it)).collect();
     changes.push((format!("{GRANT_PREFIX}{node}"), Some(grant.encode())));
-    let mut confinement = Confinement::default();
-    confinement.is_enforced = true;
+    let confinement = Confinement { is_enforced: true, ..Confinement::default() };
     changes.push((CONFINEMENT_KEY.to_owned(), Some(confinement.encode())));
     let holder = Holder {
         key: fingerprint(&key),

@@ -3,8 +3,7 @@
 use std::fs::{self, File};
 use std::io::Read as _;
 
-use verge_config::internal::Configuration;
-use verge_config::{Config, Loaded};
+use verge_config::Config;
 use verge_mesh_proto::grants::Grant;
 use verge_runtime::command::Failure;
 
@@ -17,12 +16,11 @@ impl Managed {
     ///
     /// # Errors
     /// A key or value is wrong.
-    #[doc(hidden)]
     pub fn examine(
         local: impl Local,
-        problems: impl Fn(&Configuration) -> Vec<String>,
-    ) -> Result<(Configuration, Vec<String>), FleetError> {
-        let (mut this, Loaded { config, .. }) = Self::open(Box::new(local))?;
+        problems: impl Fn(&Config) -> Vec<String>,
+    ) -> Result<(Config, Vec<String>), FleetError> {
+        let (mut this, config) = Self::open(Box::new(local))?;
         let enrolment = &mut this.state.get_mut().enrolment;
         let token_file = config.fleet.join_token_file.filter(|_| enrolment.is_none());
         if token_file.is_some() {
@@ -43,13 +41,12 @@ impl Managed {
 /// One line for each file that the configuration names, and that cannot be read.
 #[must_use]
 pub fn unreadable_files(config: &Config) -> Vec<String> {
-    let unreadable =
-        verge_config::fleet::named_files(config).into_iter().filter_map(|(key, path)| {
-            // Opening a pipe would wait, and reading it would take its content.
-            let is_special = fs::metadata(&path).is_ok_and(|it| !it.is_file() && !it.is_dir());
-            let error = (!is_special).then(|| File::open(&path)?.read(&mut [0]))?.err()?;
-            Some(format!("{key} = {path:?}: {error}"))
-        });
+    let unreadable = config.named_files().into_iter().filter_map(|(key, path)| {
+        // Opening a pipe would wait, and reading it would take its content.
+        let is_special = fs::metadata(&path).is_ok_and(|it| !it.is_file() && !it.is_dir());
+        let error = (!is_special).then(|| File::open(&path)?.read(&mut [0]))?.err()?;
+        Some(format!("{key} = {path:?}: {error}"))
+    });
     unreadable.collect()
 }
 

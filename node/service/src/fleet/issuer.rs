@@ -70,7 +70,6 @@ impl Issuer {
     ///
     /// # Errors
     /// Its folder cannot be used.
-    #[doc(hidden)]
     pub fn ca_id(&self) -> Result<String, FleetError> {
         Ok(self.ca().id()?)
     }

@@ -14,8 +14,7 @@ use std::thread::Builder;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use verge_config::internal::Configuration;
-use verge_config::{Config, ConfigError, Loaded, Loader};
+use verge_config::{Config, ConfigError, Loader};
 use verge_mesh_proto::settings::Setting;
 use verge_model::Role;
 use verge_runtime::command::Failure;
@@ -46,7 +45,7 @@ pub trait Local: Send + Sync + 'static {
     ///
     /// # Errors
     /// The first thing that is wrong.
-    fn finish(&self, loader: Loader) -> Result<Loaded, ConfigError>;
+    fn finish(&self, loader: Loader) -> Result<Config, ConfigError>;
 }
 
 /// All sources of a node's configuration.
@@ -71,7 +70,7 @@ pub struct Managed {
 }
 
 impl Managed {
-    /// For a node that is embedded with a finished configuration, and takes none from the mesh.
+    /// Takes no configuration from the mesh.
     #[must_use]
     pub fn fixed(config: &Config) -> Self {
         Self {
@@ -93,10 +92,9 @@ impl Managed {
     ///
     /// # Errors
     /// Enrolment is refused, or `serve` fails with a configuration that is not on trial.
-    #[doc(hidden)]
     pub fn supervise(
         local: impl Local,
-        serve: impl FnOnce(&Arc<Self>, Configuration) -> Result<(), Failure>,
+        serve: impl FnOnce(&Arc<Self>, Config) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let this = Self::boot(Box::new(local)).map_err(Failure::setup)?;
         let outcome =
@@ -128,12 +126,11 @@ impl Managed {
     ///
     /// # Errors
     /// The first thing that is wrong.
-    #[doc(hidden)]
-    pub fn configuration(&self) -> Result<Configuration, ConfigError> {
+    pub fn configuration(&self) -> Result<Config, ConfigError> {
         let mut loaded = self.load_with(&self.active.lock())?;
         // A unit whose area has moved needs a link to learn its new position.
         let area = self.state.lock().enrolment.as_ref().and_then(|it| it.grant.area);
-        if let Some((at, (centre, metres))) = loaded.config.node.position.as_mut().zip(area)
+        if let Some((at, (centre, metres))) = loaded.node.position.as_mut().zip(area)
             && centre.distance_m(at.0) > f64::from(metres)
         {
             at.0 = centre;
@@ -162,7 +159,6 @@ impl Managed {
     }
 
     /// Whether the node has learnt that it is revoked.
-    #[doc(hidden)]
     pub fn is_revoked(&self) -> bool {
         self.state.lock().is_revoked
     }
@@ -184,7 +180,6 @@ impl Managed {
     }
 
     /// Asks the node to restart.
-    #[doc(hidden)]
     pub fn restart(&self) {
         self.restart.send_replace(true);
     }
@@ -207,7 +202,7 @@ impl Managed {
         self.dir.update(STATE, &mut *self.state.lock(), change)
     }
 
-    pub(super) fn load_with(&self, layer: &Layer) -> Result<Configuration, ConfigError> {
+    pub(super) fn load_with(&self, layer: &Layer) -> Result<Config, ConfigError> {
         let local = self
             .local
             .as_ref()
@@ -239,21 +234,18 @@ impl Managed {
         for (key, value) in &layer.values {
             loader.replicated(key, &value.replace(FILE_MARK, &path(FILE_PREFIX)));
         }
-        let whole = loader.resolve(local.role());
-        let Loaded { config, sources } = local.finish(loader)?;
-        Configuration { config, sources, added: whole?.added }.with_added_checked()
+        local.finish(loader)
     }
 
     /// Also returns what the local sources say, unchecked.
-    pub(super) fn open(local: Box<dyn Local>) -> Result<(Self, Loaded), FleetError> {
-        let whole = local.loader()?.resolve(local.role())?;
-        let release_keys = whole.added.fleet.release_keys.clone();
-        let own = Loaded::from(whole);
+    pub(super) fn open(local: Box<dyn Local>) -> Result<(Self, Config), FleetError> {
+        let own = local.loader()?.resolve(local.role())?;
+        let release_keys = own.fleet.release_keys.clone();
         let mut this = Self {
             release_keys: if local.role() == Role::Cloud { Vec::new() } else { release_keys },
             local: Some(local),
-            accepts: own.config.fleet.accept_config,
-            ..Self::fixed(&own.config)
+            accepts: own.fleet.accept_config,
+            ..Self::fixed(&own)
         };
         *this.state.get_mut() = this.dir.load(STATE)?;
         if this.accepts {
@@ -262,15 +254,15 @@ impl Managed {
         Ok((this, own))
     }
 
-    fn warn_of_ungranted(&self, own: &Loaded) {
+    fn warn_of_ungranted(&self, own: &Config) {
         let Some(Enrolment { node, grant, .. }) = &self.state.lock().enrolment else { return };
-        let local = &own.config.node;
+        let local = &own.node;
         for (key, local, granted) in [
             ("node.id", local.id.as_str(), node.as_str()),
             ("node.role", local.role.as_str(), grant.role.as_str()),
             ("node.region", &local.region, &grant.region),
         ] {
-            if own.sources.contains_key(key) && local != granted {
+            if own.origins.contains_key(key) && local != granted {
                 eprintln!(
                     "warning: {key} = {local:?} has no effect, since the node's grant says {granted:?}"
                 );
@@ -296,11 +288,11 @@ impl Managed {
     fn boot(local: Box<dyn Local>) -> Result<Arc<Self>, FleetError> {
         let (mut this, own) = Self::open(local)?;
         launcher::launch(&this.dir, &this.release_keys, &this.program);
-        this.check_token(&own.config)?;
+        this.check_token(&own)?;
         let is_enrolled = this.state.get_mut().enrolment.is_some();
-        if let Some(file) = own.config.fleet.join_token_file.as_deref().filter(|_| !is_enrolled) {
+        if let Some(file) = own.fleet.join_token_file.as_deref().filter(|_| !is_enrolled) {
             match applicant::enrol(&this, &own, file) {
-                Err(error) if applicant::has_own_certificate(&own.config) => {
+                Err(error) if applicant::has_own_certificate(&own) => {
                     eprintln!("warning: not enrolled, so starting with mesh.cert: {error}");
                 }
                 Err(error) => return Err(error),
@@ -325,7 +317,7 @@ impl Managed {
             this.state.lock().fail_trial(cause);
             return Ok(this);
         }
-        let limit = this.load().unwrap_or(own).config.fleet.rejoin_timeout.0;
+        let limit = this.configuration().unwrap_or(own).fleet.rejoin_timeout.0;
         let ((starting, started), watched) = (sync_channel(0), Arc::clone(&this));
         (*this.active.lock(), *this.starting.lock()) = (trial.layer, Some(starting));
         let watchdog = move || {

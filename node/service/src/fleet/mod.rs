@@ -32,9 +32,7 @@ mod layer;
 mod managed;
 mod origin;
 mod own_ca;
-#[doc(hidden)]
 pub mod program;
-mod released;
 pub mod revisions;
 mod rollout;
 pub mod routes;
@@ -43,7 +41,6 @@ pub mod status;
 mod token;
 mod token_file;
 mod trust;
-#[doc(hidden)]
 pub mod units;
 
 use std::collections::BTreeMap;
@@ -57,7 +54,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use verge_config::Config;
 use verge_config::fleet::GrantMode;
-use verge_config::internal::Configuration;
 use verge_mesh::Links;
 use verge_mesh::revocation::Lists;
 use verge_mesh_proto::grants::permits::PERMITS_PREFIX;
@@ -68,7 +64,6 @@ use verge_mesh_proto::settings::{REVOKED_NODE_PREFIX, Setting};
 use verge_model::NodeId;
 use verge_runtime::clock::instant;
 
-#[doc(hidden)]
 pub use self::admission::NAME_DIGITS;
 pub use self::apply::{PROGRAM, Preview};
 pub use self::draining::Backlog;
@@ -94,7 +89,6 @@ pub const DELETED_GRANT_PREFIX: &str = verge_mesh_proto::grants::DELETED_GRANT_P
 const KEY_PREFIX: &str = "node-key/";
 
 /// What an asynchronous method of a [`Host`] returns.
-#[doc(hidden)]
 pub type Task<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// What a program does for the fleet's tasks.
@@ -106,13 +100,7 @@ pub trait Host: Send + Sync + 'static {
     ///
     /// # Errors
     /// It cannot be used, and nothing has changed.
-    fn reload(&self, wanted: Config) -> Result<(), Cause>;
-
-    /// The same with the added keys.
-    #[doc(hidden)]
-    fn reconfigure(&self, wanted: Configuration) -> Result<(), Cause> {
-        self.reload(wanted.config)
-    }
+    fn reconfigure(&self, wanted: Config) -> Result<(), Cause>;
 
     /// Reads the certificates and keys of one section again: `mesh`, `tls` or `admin`.
     ///
@@ -127,31 +115,26 @@ pub trait Host: Send + Sync + 'static {
     fn linked(&self) -> Vec<NodeId>;
 
     /// The members that are up, and to which it has no link. Regional nodes may carry requests there.
-    #[doc(hidden)]
     fn unlinked(&self) -> Vec<NodeId> {
         Vec::new()
     }
 
     /// Whether it has yet to get the settings that its peers have.
-    #[doc(hidden)]
     fn lacks_settings(&self) -> bool {
         false
     }
 
     /// Whether a new unit becomes a leaf, unless its own key says otherwise.
-    #[doc(hidden)]
     fn has_leaves(&self) -> Pin<Box<dyn Future<Output = bool> + '_>> {
         Box::pin(async { false })
     }
 
     /// The region in which a member runs.
-    #[doc(hidden)]
     fn region_of(&self, _node: &NodeId) -> Option<String> {
         None
     }
 
     /// Drains the node, and ends when it is empty or nothing more leaves it.
-    #[doc(hidden)]
     fn drain(&self) -> Pin<Box<dyn Future<Output = ()> + '_>> {
         Box::pin(async {})
     }
@@ -173,52 +156,43 @@ pub trait Host: Send + Sync + 'static {
     }
 
     /// The nodes that its membership knows, with itself.
-    #[doc(hidden)]
     fn members(&self) -> BTreeMap<NodeId, Member> {
         BTreeMap::new()
     }
 
     /// One of those.
-    #[doc(hidden)]
     fn member(&self, _node: &NodeId) -> Option<Member> {
         None
     }
 
     /// What only a member has by its last report, and what waits for it here, by kind.
-    #[doc(hidden)]
     fn holdings_of(&self, _node: &NodeId) -> Task<'_, BTreeMap<String, u64>> {
         Box::pin(async { BTreeMap::new() })
     }
 
     /// A node's grant after changes in the form of the API.
-    #[doc(hidden)]
     fn changed_grant(&self, _node: &NodeId, _changes: &serde_json::Value) -> Result<Grant, Cause> {
         Err("this program signs no grants".into())
     }
 
     /// Like [`Self::publish`], for any thread.
-    #[doc(hidden)]
     fn issue_settings(&self, _changes: Vec<Change>) -> Task<'_, Result<(), Cause>> {
         Box::pin(async { Err("this program signs no settings".into()) })
     }
 
     /// Like [`Self::merge`], and ends when they are in force.
-    #[doc(hidden)]
     fn store(&self, settings: Vec<Setting>) -> Task<'_, ()> {
         self.merge(settings);
         Box::pin(async {})
     }
 
     /// Refuses the clients that these lists revoke, until later lists replace them.
-    #[doc(hidden)]
     fn keep_client_lists(&self, _lists: &Lists) {}
 
     /// Takes no clients while it is revoked.
-    #[doc(hidden)]
     fn set_revoked(&self, _is_revoked: bool) {}
 
     /// A verified chunk of the mesh's file with this hash. Those up to `last` will be wanted too.
-    #[doc(hidden)]
     fn file_chunk(&self, _file: &str, _number: u32, _last: u32) -> Task<'_, Option<bytes::Bytes>> {
         Box::pin(async { None })
     }
@@ -244,7 +218,7 @@ fn way_to(host: &dyn Host, node: &NodeId) -> Option<Way> {
 pub struct Fleet {
     managed: Arc<Managed>,
     /// The configuration at the start, for the keys that need a restart.
-    started_with: Configuration,
+    started_with: Config,
     started_at: Instant,
     authority: Arc<Issuers>,
     grants: Arc<Grants>,
@@ -269,10 +243,9 @@ impl Fleet {
     ///
     /// # Errors
     /// This issuer's CA or tokens cannot be read.
-    #[doc(hidden)]
-    pub fn open_with(
+    pub fn open(
         managed: Arc<Managed>,
-        config: &Configuration,
+        config: &Config,
         (authority, grants): (Arc<Issuers>, Arc<Grants>),
         stored: &[Setting],
     ) -> Result<Arc<Self>, FleetError> {
@@ -354,8 +327,7 @@ impl Fleet {
     }
 
     /// Follows a reload.
-    #[doc(hidden)]
-    pub fn reconfigure(&self, config: &Configuration) {
+    pub fn reconfigure(&self, config: &Config) {
         self.grants.configure(self.issuers(), config.fleet.grants == GrantMode::Enforce);
         self.health.lock().configure(config);
         self.lists_changed.notify_one();
@@ -427,8 +399,7 @@ impl Fleet {
     }
 
     /// The keys in which a configuration differs from that of the start.
-    #[doc(hidden)]
-    pub fn changes_in(&self, config: &Configuration) -> Vec<String> {
+    pub fn changes_in(&self, config: &Config) -> Vec<String> {
         self.started_with.differences(config)
     }
 

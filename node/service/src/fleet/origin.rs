@@ -43,7 +43,6 @@ pub(super) fn check(enrolment: &Enrolment, token: &Token, here: &str) -> Result<
 
 /// Why a token is not for the unit that has enrolled in a directory.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Stranger {
     /// It has another name.
     #[error("the join token is for '{0}'")]

@@ -44,7 +44,6 @@ pub enum Target {
 
 /// A key that is set or unset.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Edit {
     /// `all`, `role:ROLE`, `region:REGION` or `node:NAME`.
     #[schema(value_type = String)]
@@ -57,7 +56,6 @@ pub struct Edit {
 
 /// Edits that apply together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Revision {
     /// Its number, from 1.
     pub revision: u64,
@@ -207,14 +205,12 @@ impl History {
     }
 
     /// Whether an edit sends a revocation list of which a later edition is known.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_later_list(&self, edit: &Edit) -> bool {
         edit.lists().is_some_and(|it| self.lists.supersede(&it))
     }
 
     /// How many revocations, other than holds, a later list in an edit omits.
-    #[doc(hidden)]
     #[must_use]
     pub fn revocations_undone_by(&self, edit: &Edit) -> usize {
         edit.lists().map_or(0, |it| self.lists.undone_by(&it))

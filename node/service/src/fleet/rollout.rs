@@ -114,7 +114,6 @@ pub(super) struct Askers {
 
 /// The restarts for the latest change that needs them.
 #[derive(Debug, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct RolloutView {
     /// Nodes that have restarted and rejoined.
     pub restarted: usize,

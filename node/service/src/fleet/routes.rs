@@ -28,7 +28,6 @@ pub(super) const DRAINED_PATH: &str = "/mesh/v1/drained";
 pub(super) const RECORD_PATH: &str = "/mesh/v1/record";
 
 /// Where an issuer tells a node that it is about to revoke it.
-#[doc(hidden)]
 pub const RETIRED_PATH: &str = "/mesh/v1/retired";
 
 type Parts = State<(Arc<Fleet>, Arc<dyn Host>)>;

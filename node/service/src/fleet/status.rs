@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use verge_config::internal::Configuration;
+use verge_config::Config;
 use verge_mesh::enrol::fingerprint;
 use verge_mesh::pem::expiry::Expiry;
 use verge_mesh::pki::Lifetime;
@@ -55,7 +55,6 @@ pub const UNCONFIRMED_GRANTS: &str = "unconfirmed grants:";
 
 /// Something that is wrong.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Alarm {
     /// Its kind.
     pub alarm: String,
@@ -66,7 +65,6 @@ pub struct Alarm {
 /// How far a node is with the mesh's configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum ConfigState {
     /// All that it has is in force.
     #[default]
@@ -84,7 +82,6 @@ pub enum ConfigState {
 /// How far a node is with the program that the mesh offers it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum ProgramState {
     /// It runs that, or none is offered.
     #[default]
@@ -103,7 +100,6 @@ pub enum ProgramState {
 
 /// The program that a node runs.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ProgramStatus {
     /// The commit that it was built from.
     pub commit: String,
@@ -119,7 +115,6 @@ pub struct ProgramStatus {
 
 /// One node's state.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Status {
     /// The program's version.
     pub version: String,
@@ -173,7 +168,6 @@ pub struct Status {
 
 /// The messages that wait for one link.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct LinkBacklog {
     /// A node's name, or `the cloud tier`.
     pub to: String,
@@ -187,7 +181,6 @@ pub struct LinkBacklog {
 
 impl LinkBacklog {
     /// From its parts.
-    #[doc(hidden)]
     #[must_use]
     pub fn new(to: String, messages: u64, through_in_secs: Option<u64>, growing: bool) -> Self {
         Self { to, messages, through_in_secs, growing }
@@ -196,7 +189,6 @@ impl LinkBacklog {
 
 /// The topology as one node sees it.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct TopologyStatus {
     /// `leaves` or `full`: of a unit what it is itself, otherwise what the units are, which may be `mixed`.
     pub name: String,
@@ -207,7 +199,6 @@ pub struct TopologyStatus {
 /// The parameter of `/readyz`.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-#[non_exhaustive]
 pub struct ReadyQuery {
     /// Answer 503 until the node's first link, for at most a minute after its start.
     #[serde(default)]
@@ -240,7 +231,7 @@ impl Alarm {
 }
 
 impl Health {
-    pub(super) fn configure(&mut self, config: &Configuration) {
+    pub(super) fn configure(&mut self, config: &Config) {
         self.restarts_max = config.fleet.restarts_max.into();
         self.certificate_files = certificates::files_of(config);
         self.config_hash = fingerprint(config.comparable().as_bytes())[..12].to_owned();

@@ -31,7 +31,6 @@ pub(super) struct Token {
 
 /// A join token.
 #[derive(Debug, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct TokenView {
     /// The node that it enrols, or the start of the names of a batch.
     pub node_id: String,

@@ -109,7 +109,6 @@ pub(super) fn is_phased_out(fleet: &Fleet, authority: Option<&str>) -> bool {
     authority.is_some_and(|id| list.split(|byte| *byte == b',').any(|it| it == id.as_bytes()))
 }
 
-#[doc(hidden)]
 impl Fleet {
     /// Has every node renew whose certificate is of another authority than the one with which this issuer signs.
     ///

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use verge_config::Config;
-use verge_config::internal::{AddedMesh, Topology};
-use verge_mesh::{LinkKind, Links};
-use verge_mesh_proto::MeshCore;
-use verge_mesh_proto::internal::{Obstacle, Stance, StoredTopology, TopologyView};
+use verge_config::sections::MeshSection;
+use verge_config::topology::Topology;
+use verge_mesh::Links;
+use verge_mesh_proto::{LinkKind, MeshCore, Obstacle, Stance, StoredTopology, TopologyView};
 use verge_model::{NodeKey, Now, Role};
 use verge_storage::{Store, StoreError};
 
@@ -21,7 +21,6 @@ const UNTIL_WILLS: Duration = Duration::from_secs(25);
 
 /// Why a node cannot take its place in the topology.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum TopologyError {
     /// Only a server can route its messages, and it would not speak to one.
     #[error(
@@ -46,7 +45,7 @@ pub fn load(config: &Config, store: &dyn Store) -> Result<Option<StoredTopology>
 
 /// What the operator has chosen.
 #[must_use]
-pub fn stance(keys: &AddedMesh) -> Stance {
+pub fn stance(keys: &MeshSection) -> Stance {
     match keys.topology {
         Topology::Auto => Stance::Open,
         Topology::Full => Stance::Full,
@@ -55,7 +54,7 @@ pub fn stance(keys: &AddedMesh) -> Stance {
 }
 
 /// Gives a new core its topology.
-pub fn set_up(core: &mut MeshCore, keys: &AddedMesh, stored: StoredTopology, now: Now) {
+pub fn set_up(core: &mut MeshCore, keys: &MeshSection, stored: StoredTopology, now: Now) {
     core.use_leaves(stance(keys), stored, now);
     core.take_neighbours(keys.neighbours_max);
     core.probe_idle_links_every(keys.idle_dead_after.0.0.saturating_sub(UNTIL_WILLS));

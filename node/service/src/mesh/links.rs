@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use verge_config::sections::MeshSection;
 use verge_mesh::pki::{self, PkiError};
 use verge_mesh::{
-    DIALS_AT_ONCE_NARROW, IdentityError, IdentityFiles, KEEP_ALIVE_MAX_BEHIND_NAT, Lane, LinkKind,
-    LinksConfig, MeshIdentity,
+    DIALS_AT_ONCE_NARROW, IdentityError, IdentityFiles, KEEP_ALIVE_MAX_BEHIND_NAT, LinksConfig,
+    MeshIdentity,
 };
+use verge_mesh_proto::{Lane, LinkKind};
 use verge_model::{NodeId, Role};
 
 /// Why a node cannot show who it is: one line for the operator.

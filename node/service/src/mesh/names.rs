@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use verge_config::endpoint::HostName;
 use verge_config::{Config, ConfigError};
-pub use verge_model::limits::JOIN_NAMES_MAX;
 
 pub use self::watch::NameWatch;
 use super::links::listen_addr;

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
-use verge_broker_core::shard::api::logged;
+use verge_broker_types::report::logged;
 use verge_config::security::{BackendKind, BackendSection};
 use verge_model::feature::MissingFeature;
 use verge_runtime::clock::instant;

@@ -12,7 +12,7 @@ use verge_access::directory::ACL_PREFIX;
 use verge_access::policy::Source;
 use verge_access::rule::is_odd_name;
 use verge_access::{Permission, data};
-use verge_broker_core::internal::Freshness;
+use verge_broker_core::catch_up::Freshness;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use super::amend::{Rank, amend};

@@ -12,7 +12,7 @@ use verge_access::ban::{Ban, BanKind};
 use verge_access::context::ClientIdBinding;
 use verge_access::directory::ban_key;
 use verge_access::rule::is_odd_name;
-use verge_config::internal::ListenerProtocol;
+use verge_config::terminals::ListenerProtocol;
 use verge_config::text::{Span, Text};
 use verge_model::principal::{is_valid_part, realm_of_mountpoint};
 use verge_model::{Principal, UnixMillis};
@@ -123,8 +123,8 @@ pub(super) async fn add(
         && config.restricts_clients()
         && config.listeners.iter().any(|listener| listener.client_id == ClientIdBinding::Any);
     let has_realms = config.auth.chain.iter().any(|link| link.realm.is_some())
-        || config.client_listeners().any(|(listener, added)| {
-            listener.mountpoint.is_some() || added.terminals.protocol != ListenerProtocol::Mqtt
+        || config.listeners.iter().any(|listener| {
+            listener.mountpoint.is_some() || listener.terminals.protocol != ListenerProtocol::Mqtt
         });
     let warning = if is_name(ban.kind) && new.who.contains('/') {
         Some("the name is taken whole: where a list shows USER/CLIENTID, ban one of the two")

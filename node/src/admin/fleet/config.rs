@@ -284,7 +284,7 @@ fn check(key: &str, value: &str) -> Result<(), ApiError> {
         None => {
             let mut loader = Loader::new();
             loader.replicated(key, value);
-            loader.finish(Role::Rsu).map(drop).map_err(ApiError::invalid)
+            loader.resolve(Role::Rsu).map(drop).map_err(ApiError::invalid)
         }
     }
 }

@@ -5,11 +5,12 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use verge_broker_core::catch_up::Freshness;
+use verge_broker_core::custody::Part;
 use verge_broker_core::hub::Hub;
-use verge_broker_core::internal::{Freshness, Loss, Part};
+use verge_broker_core::hub::reports::Loss;
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_config::Config;
-use verge_config::internal::Configuration;
 use verge_mesh::revocation::Lists;
 use verge_mesh_proto::grants::Grant;
 use verge_mesh_proto::settings::Setting;
@@ -27,14 +28,10 @@ use crate::mesh::view::MemberView;
 
 impl Host for Admin {
     fn config(&self) -> Config {
-        self.listeners.config().config
+        self.listeners.config()
     }
 
-    fn reload(&self, wanted: Config) -> Result<(), Cause> {
-        self.reconfigure(wanted.into())
-    }
-
-    fn reconfigure(&self, wanted: Configuration) -> Result<(), Cause> {
+    fn reconfigure(&self, wanted: Config) -> Result<(), Cause> {
         Ok(self.listeners.apply(Ok(wanted)).map(drop)?)
     }
 

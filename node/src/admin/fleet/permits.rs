@@ -111,7 +111,7 @@ impl Admin {
         if !self.shared.grants.enforces_leases() {
             return vec![Permit::new(Holder::Anyone, "#")];
         }
-        let (values, own) = (self.values_for_units(fleet), self.listeners.config().config);
+        let (values, own) = (self.values_for_units(fleet), self.listeners.config());
         let of_mesh = Vec::from_iter(values.iter().filter_map(parsed));
         let configs = || of_mesh.iter().chain([&own]);
         let terms = self.shared.grants.confinement();
@@ -195,7 +195,7 @@ fn parsed(edit: &Edit) -> Option<Config> {
     let value = edit.value.as_deref().filter(|_| KEYS.contains(&&*edit.key))?;
     let mut loader = Loader::new();
     loader.replicated(&edit.key, value);
-    Some(loader.finish(Role::Rsu).ok()?.config)
+    loader.resolve(Role::Rsu).ok()
 }
 
 fn permits_of_rule(spec: &RuleSpec) -> impl Iterator<Item = Permit> {

@@ -25,7 +25,7 @@ use utoipa_axum::routes;
 use verge_access::mark::Mark;
 use verge_access::{Action, Client, Login, Request};
 use verge_broker_core::extension::delayed::is_reserved;
-use verge_broker_core::spans::{TRACEPARENT, TraceParent};
+use verge_broker_types::spans::{TRACEPARENT, TraceParent};
 use verge_model::ClientKey;
 use verge_model::wire::API_LISTENER;
 use verge_mqtt_proto::{

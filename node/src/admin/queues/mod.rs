@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, oneshot};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
-use verge_broker_core::internal::{QueueMail, ToHub};
+use verge_broker_core::mail::HubMail;
+use verge_broker_core::work_queues::QueueMail;
 use verge_queues::{Declared, Io, QUEUES_MAX, Queues, SETTING_PREFIX, Spec, Status, check_name};
 use verge_service::admin::audit::Subject;
 use verge_service::admin::guard::Caller;
@@ -68,7 +69,7 @@ impl Admin {
     ) -> Result<T, ApiError> {
         let (answer, waiting) = oneshot::channel();
         let mail = QueueMail::Call(Box::new(|queues, io| drop(answer.send(call(queues, io)))));
-        self.mailboxes.hub.send(ToHub::Queues(mail));
+        self.mailboxes.hub.send(HubMail::Queues(mail));
         super::answer_of(waiting).await
     }
 

@@ -1,13 +1,13 @@
 //! Disk metrics.
 
-use verge_broker_core::counters::Metric;
+use verge_broker_types::report::Metric;
 use verge_service::admin::metrics::Gauge;
 
 use crate::admin::Admin;
 
 /// Counters and gauges of the disk and of what is written to it.
 #[must_use]
-pub fn metrics(admin: &Admin) -> (Vec<Metric>, Vec<Gauge>) {
+pub(crate) fn metrics(admin: &Admin) -> (Vec<Metric>, Vec<Gauge>) {
     let health = &admin.shared.storage;
     let disk = admin.disk.disk_use();
     let mut counters = Vec::new();

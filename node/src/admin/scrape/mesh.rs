@@ -101,7 +101,7 @@ fn of_member(member: &MemberView, samples: &mut Families) {
 mod tests {
     use std::time::Duration;
 
-    use verge_broker_core::histogram::Histogram;
+    use verge_broker_types::histogram::Histogram;
 
     use super::*;
 

@@ -7,8 +7,9 @@ use axum::http::{StatusCode, Uri};
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use verge_broker_core::internal::ToShard;
-use verge_broker_core::shard::api::{Answer, ClientFilter, ClientView, Mail, Query, ShardIndex};
+use verge_broker_core::mail::Mail;
+use verge_broker_core::shard::api::{Answer, ClientFilter, ClientView, Query};
+use verge_broker_types::ids::ShardIndex;
 use verge_model::Principal;
 use verge_model::principal::realm_of_mountpoint;
 use verge_service::admin::guard::Caller;
@@ -17,7 +18,6 @@ use verge_service::admin::page::{ApiError, Page, PageQuery};
 use crate::admin::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
 use crate::admin::views::ClientAnswer;
 use crate::admin::{Admin, Body, Shared};
-use crate::mailbox::shard::ShardMail;
 use crate::mesh::view::Position;
 
 /// The names by which clients are selected.
@@ -146,7 +146,7 @@ pub(in crate::admin) async fn kick(
     let count = u16::try_from(admin.mailboxes.shards.len()).expect("shards are counted in 16 bits");
     for ClientView { client, .. } in views {
         let shard = usize::from(ShardIndex::of(&client, count).0);
-        admin.mailboxes.shards[shard].put(ShardMail(Mail::Kick(client)));
+        admin.mailboxes.shards[shard].put(Mail::Kick(client));
     }
     Ok(Json(Kicked { kicked }))
 }
@@ -179,8 +179,7 @@ pub(in crate::admin) async fn keep_alive(
         let ShardIndex(shard) = ShardIndex::of(&client, count);
         let (reply, answer) = tokio::sync::oneshot::channel();
         let reply = Box::new(move |secs| _ = reply.send(secs));
-        admin.mailboxes.shards[usize::from(shard)]
-            .send(ToShard::KeepAlive(client, interval, reply));
+        admin.mailboxes.shards[usize::from(shard)].put(Mail::KeepAlive(client, interval, reply));
         granted = granted.or(answer.await.ok().flatten());
     }
     let absent = || ApiError::new(StatusCode::NOT_FOUND, format!("client '{id}' is not connected"));

@@ -16,7 +16,7 @@ use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use super::clients::NameQuery;
 use crate::admin::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
-use crate::admin::{Admin, Shared, views};
+use crate::admin::{Admin, Shared};
 use crate::mesh::view::MeshView;
 
 /// An entry of `GET /api/v1/handovers`
@@ -62,7 +62,7 @@ impl HandoverAnswer {
             ended: view.ended,
             log_epoch: view.fragment.epoch,
             epoch: view.claim.epoch,
-            began_at: views::rfc3339(view.began_at),
+            began_at: verge_runtime::clock::rfc3339(view.began_at),
             age_ms: millis(view.age),
             served_after_ms: view.served_after.map(millis),
             imported_after_ms: view.imported_after.map(millis),

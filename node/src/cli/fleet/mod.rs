@@ -22,7 +22,6 @@ use super::table::aligned;
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum FleetCommand {
     /// Show every node's version, configuration, certificate, clock and resources
     Status,

@@ -1,7 +1,6 @@
 //! Application error codes for CONNECTION_CLOSE, and labels for quinn's connection errors.
 
 use quinn::ConnectionError;
-pub use verge_model::quic::CloseCode;
 
 /// First of the transport error codes that carry a TLS alert, RFC 9001 section 4.8.
 const CRYPTO_ERROR: u64 = 0x100;

@@ -39,6 +39,4 @@ pub mod streams;
 pub mod tickets;
 pub mod transport;
 
-pub use verge_model::quic::{ALPN, PORT};
-
 pub use self::transport::QuicTransport;

@@ -14,10 +14,10 @@ use quinn::{
 };
 use tokio::io::ReadBuf;
 use verge_broker_core::shard::api::{Pieces, Unwritten};
-use verge_broker_core::shard::streams::api::{StreamKind, StreamNo};
+use verge_broker_core::shard::streams::api::StreamNo;
 use verge_broker_core::shard::streams::framing::{Framing, PARTIAL_BYTES_MAX};
 use verge_model::Millis;
-use verge_mqtt_proto::ReasonCode;
+use verge_mqtt_proto::{ReasonCode, StreamKind};
 
 use super::endpoint::{self, STREAM_WINDOW};
 use super::kept::Kept;

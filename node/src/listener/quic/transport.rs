@@ -17,10 +17,10 @@ use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use tokio::io::{AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use verge_broker_core::shard::api::Unwritten;
-use verge_broker_core::shard::streams::api::{StreamKind, StreamNo};
+use verge_broker_core::shard::streams::api::StreamNo;
 use verge_model::Millis;
 use verge_model::quic::CloseCode;
-use verge_mqtt_proto::CloseCause;
+use verge_mqtt_proto::{CloseCause, StreamKind};
 
 use super::streams::Streams;
 use crate::listener::transport::{Held, canonical};

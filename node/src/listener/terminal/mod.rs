@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use verge_access::context::Context;
 use verge_broker_core::shard::api::Admission;
-use verge_config::internal::{Configuration, ListenerProtocol, TerminalKeys};
 use verge_config::sections::ListenerSection;
+use verge_config::terminals::{ListenerProtocol, TerminalKeys};
 use verge_config::{Config, ConfigError};
 use verge_model::feature::MissingFeature;
 use verge_mqtt_proto::{Connect, ReasonCode};
@@ -34,8 +34,8 @@ const UNCHECKED_CODE: &str = "anonymous";
 const UNKNOWN_TERMINAL: u8 = 4;
 
 /// Refuses a listener for terminals in a build without their codecs.
-pub(crate) fn check_feature(config: &Configuration) -> Result<(), ConfigError> {
-    let first = config.client_listeners().position(|(_, added)| added.terminals.is_on());
+pub(crate) fn check_feature(config: &Config) -> Result<(), ConfigError> {
+    let first = config.listeners.iter().position(|listener| listener.terminals.is_on());
     first.filter(|_| !cfg!(feature = "terminals")).map_or(Ok(()), |index| {
         let missing = MissingFeature::new("terminals");
         Err(ConfigError::Conflict(format!("listeners[{index}].protocol: {missing}")))

@@ -93,6 +93,8 @@ impl Driver {
                     let _ = answer.send(Found { entry, complete, homes });
                 }
             }
+            HubOutput::Webhooks(from, body) => (self.sinks.webhooks)(from, &body),
+            HubOutput::IndirectLink { peer, is_up } => self.follow_indirect(peer, is_up, now),
             HubOutput::MemberUp(info) => {
                 tracing::info!(
                     peer = %info.node_id, role = %info.role, region = info.region,

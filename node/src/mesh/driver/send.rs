@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use verge_broker_core::ledger::Qos0Drop;
-use verge_mesh::{Lane, LinkInfo, Links, SendError};
+use verge_mesh::{LinkInfo, Links, SendError};
 use verge_mesh_proto::wire::{
     is_of_a_connect, is_of_a_leaf, is_transient, is_unordered_admin, may_be_left_out,
 };
-use verge_mesh_proto::{LANE_BUSY_BYTES, LANE_CROWDED_BYTES};
+use verge_mesh_proto::{LANE_BUSY_BYTES, LANE_CROWDED_BYTES, Lane};
 use verge_model::{NodeId, NodeKey, Role};
 use verge_service::mesh::links::core_lane;
 

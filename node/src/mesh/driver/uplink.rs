@@ -1,7 +1,6 @@
 //! Connects the uplink to the bulk links of the cloud tier.
 
-use verge_mesh::Lane;
-use verge_mesh_proto::LinkKind;
+use verge_mesh_proto::{Lane, LinkKind};
 use verge_model::{NodeKey, Now, Role};
 use verge_storage::Promise;
 

@@ -1,20 +1,17 @@
 //! Decides when the mesh thread wakes next, and what counts as input for it.
 
-use verge_broker_core::internal::ToHub;
+use verge_broker_core::mail::HubMail;
 use verge_model::Millis;
 
 use super::{Driver, RETRY, Woken};
-use crate::mailbox::Piece;
-use crate::mailbox::hub::{HubItem, HubPiece};
+use crate::mailbox::hub::HubItem;
 
 impl Driver {
     /// Periodic mail from other threads is not input, or the threads would keep each other awake.
     pub(super) fn is_input(&self, woken: &Woken) -> bool {
-        let is_routine = |piece: &HubPiece| match piece {
-            Piece::Own(mail) => matches!(mail, ToHub::Inspect(_)),
-            Piece::Released(item) => {
-                matches!(item, HubItem::Serve(service) if *service == self.hub.core().service())
-            }
+        let is_routine = |item: &HubItem| {
+            matches!(item, HubItem::Mail(HubMail::Inspect(_)))
+                || matches!(item, HubItem::Serve(service) if *service == self.hub.core().service())
         };
         match woken {
             Woken::Time => false,

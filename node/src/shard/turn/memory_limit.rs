@@ -8,8 +8,8 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use verge_broker_core::memory::Memory;
 use verge_broker_core::shard::api::{ConnId, PIECES_BYTES};
+use verge_broker_types::memory::Memory;
 use verge_model::{Millis, Now};
 
 use super::{Driver, SCRATCH_BYTES};

@@ -34,7 +34,6 @@ use crate::terminal::Registration;
 
 /// What terminals speak.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Protocol {
     /// GB/T 32960.3.
     Gbt32960 {
@@ -125,7 +124,6 @@ pub(crate) struct Login {
 
 /// What a registry says.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Registered {
     /// The terminal logs in with this code.
     Code(String),

@@ -15,7 +15,6 @@ const ATTEMPT_VERSIONS: u32 = 1_000_000;
 /// The status of an execution.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-#[non_exhaustive]
 pub enum Status {
     /// Offered.
     #[default]

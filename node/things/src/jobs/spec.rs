@@ -20,7 +20,6 @@ const DOCUMENT_BYTES_MAX: usize = 32 * 1024;
 /// The value of a job's setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Spec {
     /// What the things get.
     pub document: Map<String, Value>,
@@ -56,7 +55,6 @@ pub struct Spec {
 /// A change of a job. Each kind is a setting of its own, `KEY/NAME`, so that none undoes a cancellation
 /// or deletion that another issuer has made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Amendment {
     /// [`Spec::percent`] and [`Spec::earlier_percent`].
     Percent(u8, u8),
@@ -70,7 +68,6 @@ pub enum Amendment {
 
 /// Why a job is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum SpecError {
     /// Its id.
     #[error("id: use 1 to 64 letters, digits, _ and -")]
@@ -97,7 +94,6 @@ pub enum SpecError {
 
 /// A valid job.
 #[derive(Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Job {
     /// `ID/GENERATION`.
     pub key: String,

@@ -36,7 +36,6 @@ struct Results {
 
 /// The start of a job's round.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Resumption {
     pub(crate) round: u32,
     /// What the operator saw.

@@ -19,7 +19,6 @@ const HELLO_WAIT: Duration = Duration::from_secs(10);
 
 /// What the node knows of the mesh.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Members {
     /// This node is regional.
     pub is_regional: bool,

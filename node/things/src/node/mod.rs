@@ -101,7 +101,6 @@ struct Step {
 
 /// Rows and messages that must become durable together.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Commit {
     /// To be synced.
     pub batch: Batch,
@@ -115,7 +114,6 @@ pub struct Commit {
 
 /// What the driver does.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Output {
     /// Send a frame.
     Send(NodeKey, Vec<u8>),
@@ -155,26 +153,22 @@ impl Things {
     }
 
     /// Answers a peer's watches only while `may_read` allows it.
-    #[doc(hidden)]
     pub fn screen_readers(&mut self, may_read: MayRead) {
         self.may_read = may_read;
     }
 
     /// The replica whose clock a unit uses for executions: its nearest, or the last that was.
-    #[doc(hidden)]
     #[must_use]
     pub fn clock_source(&self) -> Option<NodeKey> {
         self.mesh.last_home.filter(|_| !self.mesh.is_replica)
     }
 
     /// By how many milliseconds that clock is ahead of this node's.
-    #[doc(hidden)]
     pub fn set_clock_offset(&mut self, millis: i64) {
         self.table.clock_offset = if millis.unsigned_abs() > OFFSET_MIN { millis } else { 0 };
     }
 
     /// A peer may be allowed more of its watches now.
-    #[doc(hidden)]
     pub fn offer_withheld(&mut self, peer: NodeKey) {
         self.mesh.peers.get_mut(&peer).into_iter().for_each(Peer::offer_withheld);
     }

@@ -1,6 +1,6 @@
 //! The benchmark payload, and the record that checks each message arrived once and in order.
 
-use verge_model::internal::hash::{SPLIT_MIX_STEP, avalanche};
+use verge_model::hash::{SPLIT_MIX_STEP, avalanche};
 
 /// Bytes at the head of every payload.
 pub(super) const HEADER_BYTES: usize = 24;

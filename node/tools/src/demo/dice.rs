@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rand::{Rng as _, SeedableRng as _};
 use rand_xoshiro::SplitMix64;
-use verge_model::internal::hash::{FNV_OFFSET, fnv1a_step};
+use verge_model::hash::{FNV_OFFSET, fnv1a_step};
 
 /// A sequence of pseudo-random numbers.
 #[derive(Debug, Clone)]

@@ -11,7 +11,6 @@ use verge_v2x::{Unverified, Verdict};
 
 /// A payload that waits for its verdict.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Verification {
     /// The payload.
     pub payload: Bytes,
@@ -56,34 +55,29 @@ impl SignedTopics {
             .map(|(name, it)| (name, it.load(Ordering::Relaxed)))
     }
 
-    #[doc(hidden)]
     pub fn count(&self, verdict: Verdict) {
         verdict
             .map_or_else(|cause| &self.unverified[cause as usize], |_| &self.valid)
             .fetch_add(1, Ordering::Relaxed);
     }
 
-    #[doc(hidden)]
     #[inline]
     pub fn is_on(&self) -> bool {
         !self.filters.is_empty()
     }
 
-    #[doc(hidden)]
     #[inline]
     pub fn verifies(&self, topic: &str) -> bool {
         self.filters.iter().any(|(it, _)| it.matches(topic))
     }
 
     /// An empty retained message only removes one, and needs no signature.
-    #[doc(hidden)]
     pub fn requires(&self, topic: &str, payload: &[u8], retain: bool) -> bool {
         self.filters.iter().any(|(it, requires)| *requires && it.matches(topic))
             && !(retain && payload.is_empty())
     }
 
     /// Queues a payload. If the queue is full, the verdict is set at once.
-    #[doc(hidden)]
     pub fn submit(&self, payload: Bytes, shard: ShardIndex) -> Arc<Verification> {
         let job = Arc::new(Verification { payload, verdict: OnceLock::new(), shard });
         if self.queue.get().is_none_or(|queue| queue.try_send(Arc::clone(&job)).is_err()) {

@@ -165,8 +165,8 @@ async fn retention_deletes_old_days_and_keeps_the_watermark() {
 #[tokio::test]
 async fn retention_is_by_table_and_keeps_a_dead_letter_until_it_is_settled() {
     let mut kept = Kept::new().await;
-    let own = serde_json::json!({"tables": [{"name": "messages", "retention": "never"}]});
-    kept.upkeep.by_table = watch::channel(serde_json::from_value(own).unwrap()).1;
+    let own = serde_json::json!([{"name": "messages", "retention": "never"}]);
+    kept.upkeep.by_table = serde_json::from_value(own).unwrap();
     for table in ["messages", DEAD_LETTERS] {
         kept.sink.commit(table, &[rows("a", 1, 0, 1..=3)]).await.unwrap();
     }

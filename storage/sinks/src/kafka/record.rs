@@ -5,8 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rdkafka::message::{Header, Headers as _, OwnedHeaders};
 use verge_broker_types::spans::TRACEPARENT;
-use verge_config::dataflow::SinkSection;
-use verge_config::internal::{AddedSink, RecordTime};
+use verge_config::dataflow::{RecordTime, SinkSection};
 use verge_rules::template::Part;
 use verge_rules::{Template, Value};
 
@@ -80,7 +79,7 @@ impl From<String> for RecordError {
 }
 
 impl Layout {
-    pub(super) fn of(section: &SinkSection, added: &AddedSink) -> Result<Self, RecordError> {
+    pub(super) fn of(section: &SinkSection) -> Result<Self, RecordError> {
         let topic = Template::parse(section.topic.as_deref().unwrap_or_default())?;
         let is_fixed = topic.parts().iter().all(|part| matches!(part, Part::Text(_)));
         let bytes_max = section.options.get("message.max.bytes").and_then(|it| it.parse().ok());
@@ -91,11 +90,11 @@ impl Layout {
             value: Template::parse(&section.value)?,
             headers: templates(&section.headers)?,
             bytes_max: bytes_max.unwrap_or(RECORD_BYTES_MAX),
-            framing: added
+            framing: section
                 .schema_id
-                .map(|id| framing(id, &added.message_indexes))
+                .map(|id| framing(id, &section.message_indexes))
                 .unwrap_or_default(),
-            time: added.record_time,
+            time: section.record_time,
         })
     }
 
@@ -175,11 +174,8 @@ mod tests {
 
     #[test]
     fn a_record_has_a_legal_topic_and_no_time_of_a_wrong_clock() {
-        let layout = Layout::of(
-            &SinkSection { topic: Some("${t}".into()), ..<_>::default() },
-            &<_>::default(),
-        )
-        .unwrap();
+        let layout =
+            Layout::of(&SinkSection { topic: Some("${t}".into()), ..<_>::default() }).unwrap();
         let now = 1_800_000_000_000;
         let time = |topic: &str, millis: u64| {
             let row = Row::new(

@@ -132,7 +132,6 @@ impl RegistryEntry {
     }
 
     /// The same, with the time that orders them against tombstones.
-    #[doc(hidden)]
     pub fn change_at(
         &mut self,
         claim: Claim,

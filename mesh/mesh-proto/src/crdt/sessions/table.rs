@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use verge_model::ClientKey;
-use verge_model::internal::hash::fnv1a;
+use verge_model::hash::fnv1a;
 
 use super::homes::mix;
 pub(crate) use super::rows::TableRow;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use verge_model::NodeKey;
-use verge_model::internal::personal::{CopyEvent, Group, GroupsOf, Kind, Lease};
+use verge_model::personal::{CopyEvent, Group, GroupsOf, Kind, Lease};
 use verge_storage::{Family, Op};
 
 use super::groups::Groups;

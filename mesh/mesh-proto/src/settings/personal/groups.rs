@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use verge_model::internal::personal::{Group, GroupsOf, Kind};
+use verge_model::personal::{Group, GroupsOf, Kind};
 
 use crate::settings::Setting;
 use crate::settings::table::{Table, hash};

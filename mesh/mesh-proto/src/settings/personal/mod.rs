@@ -1,4 +1,4 @@
-//! Gives leaves [personal settings](verge_model::internal::personal) on demand.
+//! Gives leaves [personal settings](verge_model::personal) on demand.
 //!
 //! A leaf compares only the other settings by digest. It *watches* the personal keys that its clients need at
 //! each of its servers, and so learns of their changes. Watches end with the link.
@@ -25,7 +25,7 @@ mod watchers;
 
 use serde::{Deserialize, Serialize};
 use verge_model::NodeKey;
-use verge_model::internal::personal::{Group, SETTING_KEY_BYTES_MAX};
+use verge_model::personal::{Group, SETTING_KEY_BYTES_MAX};
 
 pub(crate) use self::copies::Copies;
 pub use self::rows::StoredCopies;
@@ -33,7 +33,7 @@ pub(crate) use self::watchers::{TooManyWatches, Watchers};
 use super::Setting;
 use crate::effects::Effects;
 use crate::output::Lane;
-use crate::wire::LinkFrame;
+use crate::wire::Frame;
 
 /// Most settings of a kind of which every leaf holds all.
 const PERSONAL_KIND_MAX: usize = 256;
@@ -84,5 +84,5 @@ pub(crate) enum PersonalFrame {
 
 fn send(to: NodeKey, frame: &PersonalFrame, fx: &mut Effects) {
     let body = postcard::to_stdvec(frame).expect("a vector can grow");
-    fx.send_encoded(to, Lane::Control, LinkFrame::Personal(body).encode());
+    fx.send(to, Lane::Control, &Frame::Personal(body.into()));
 }

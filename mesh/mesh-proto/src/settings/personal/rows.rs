@@ -8,9 +8,9 @@
 
 use std::collections::BTreeSet;
 
-use verge_model::internal::personal::Kind;
-use verge_storage::internal::meta::SETTING_COPIES;
+use verge_model::personal::Kind;
 use verge_storage::key::{KeyBuf, KeyRange};
+use verge_storage::meta::SETTING_COPIES;
 use verge_storage::{Batch, Family, Op, Store, StoreError};
 
 /// Rows that are read at once.

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use verge_model::Millis;
-use verge_model::internal::personal::{CopyEvent, Kind, Lease};
+use verge_model::personal::{CopyEvent, Kind, Lease};
 use verge_storage::{MemoryStore, Store};
 
 use super::*;
@@ -105,11 +105,11 @@ impl Bed {
             let Output::Send { peer: NodeKey(to), frame, .. } = output else { continue };
             self.bytes_to_leaf += if from == LEAF { 0 } else { frame.len() };
             let ((settings, fx), from) = (&mut self.nodes[to as usize], NodeKey(from as u64));
-            let frame = LinkFrame::decode(frame).unwrap().unwrap();
-            if let LinkFrame::Released(Frame::Settings(frame)) = frame {
+            let frame = Frame::decode(frame).unwrap().unwrap();
+            if let Frame::Settings(frame) = frame {
                 settings.handle_frame(from, frame, fx);
             } else {
-                let LinkFrame::Personal(body) = frame else { panic!("{frame:?}") };
+                let Frame::Personal(body) = frame else { panic!("{frame:?}") };
                 settings.handle_personal(from, &body, |_| false, fx).unwrap();
             }
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 
 use verge_model::NodeKey;
-use verge_model::internal::personal::{Group, GroupsOf, Kind};
+use verge_model::personal::{Group, GroupsOf, Kind};
 
 use super::groups::Groups;
 use super::rows::Fact;

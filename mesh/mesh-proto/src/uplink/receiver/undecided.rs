@@ -41,7 +41,6 @@ impl Receiver {
 
     /// The sink has stored the commit up to `marks`, and the rest waits for rows of other streams. The next
     /// commit has some of each.
-    #[doc(hidden)]
     pub fn handle_commit_waiting(&mut self, id: u64, marks: &[(StreamKey, u64)], now: Now) {
         if self.end_commit_at(id, marks).is_some() {
             self.count_held(now);

@@ -74,6 +74,18 @@ fn frames() -> Vec<Frame> {
         Frame::Suspected(Bytes::from_static(b"update")),
         Frame::Swim(Bytes::from_static(b"packet")),
         Frame::Leaving,
+        Frame::WallClock(Bytes::from_static(b"clocks")),
+        Frame::Warnings(Bytes::from_static(b"repair")),
+        Frame::Grant(Bytes::from_static(b"grant")),
+        Frame::Channel(2, Bytes::from_static(b"body")),
+        Frame::NewDisk(NewDiskStep::Ready),
+        Frame::AbsentRoutes(Bytes::from_static(b"routes")),
+        Frame::Leaf(Bytes::from_static(b"lease")),
+        Frame::Personal(Bytes::from_static(b"user")),
+        Frame::Webhooks(Bytes::from_static(b"order")),
+        Frame::Neighbours(Neighbours::Wanted(6)),
+        Frame::Topology(TopologyFrame::Drain(4)),
+        Frame::HeldGrants(vec![HeldGrant { node: "b".parse().unwrap(), hash: 5 }]),
         Frame::FlushAsk(vec![NodeKey(4)]),
         Frame::Twin("10.0.0.1:7883".parse().unwrap()),
         Frame::FlushDone(FlushDone { heads: vec![(winner.node, head)] }),
@@ -96,6 +108,28 @@ fn frames() -> Vec<Frame> {
 fn frames_decode_to_what_was_encoded() {
     for frame in frames() {
         assert_eq!(Frame::decode(frame.encode()), Ok(Some(frame)));
+    }
+}
+
+#[test]
+fn frames_with_raw_bodies_keep_their_bytes() {
+    let body = || Bytes::from_static(&[7]);
+    for (frame, bytes) in [
+        (Frame::Clock(7), &[32, 7][..]),
+        (Frame::WallClock(body()), &[36, 7]),
+        (Frame::Warnings(body()), &[41, 7]),
+        (Frame::Grant(body()), &[42, 7]),
+        (Frame::Channel(2, body()), &[48, 2, 7]),
+    ] {
+        assert_eq!(frame.encode(), bytes);
+    }
+    assert_eq!(Frame::decode(Bytes::from_static(&[CHANNEL])), Ok(None));
+}
+
+#[test]
+fn no_other_frame_has_a_packed_kind() {
+    for kind in [PACKED, PACKED_TRANSIENT, TEMPLATE] {
+        assert_eq!(Frame::decode(vec![kind, 0, 0].into()), Ok(None), "{kind}");
     }
 }
 

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use verge_broker_types::ids::{SessionNo, ShardIndex};
+use verge_broker_types::message::message_to_record;
 use verge_mesh_proto::Restored;
 use verge_model::{Class, Extent, Hlc, MessageId, Millis, NodeKey, Now, UnixMillis};
 use verge_mqtt_proto::message::Message;
@@ -12,11 +14,11 @@ use verge_storage::StoreError;
 
 use crate::hub::deferred::{Deferred, Found, QUIET};
 use crate::hub::{Hub, HubOutput};
+use crate::mail::Mail;
 use crate::places::Place;
-use crate::record::{ForwardRecord, message_to_record};
+use crate::record::ForwardRecord;
 use crate::retained::RetainedValue;
 use crate::router::{ForwardTargets, Subscriber};
-use crate::shard::api::{Mail, SessionNo, ShardIndex};
 
 const PEER: NodeKey = NodeKey(5);
 const QUIET_MS: u64 = QUIET.as_secs() * 1_000;

@@ -12,8 +12,9 @@ use verge_access::context::NameSource;
 use verge_access::mark::Mark;
 use verge_access::policy::Question;
 use verge_access::{Action, Client, Decision, Login, Permission, Policy, Request};
-pub use verge_broker_types::report::logged;
-use verge_model::internal::RULE_PRINCIPAL;
+use verge_broker_types::ids::ShardIndex;
+use verge_broker_types::report::logged;
+use verge_model::principal::RULE_PRINCIPAL;
 use verge_model::{NodeKey, Now, Principal};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -21,7 +22,7 @@ use verge_mqtt_proto::session::Entry;
 
 use super::guard::Guard;
 use crate::shard::access::provenance::Provenance;
-use crate::shard::api::{ConnId, ShardIndex};
+use crate::shard::api::ConnId;
 use crate::shard::connection::Conn;
 use crate::shard::things;
 use crate::shared::NodeShared;
@@ -43,7 +44,7 @@ pub(in crate::shard) enum Check {
 }
 
 /// A question that the driver puts to a back end. It answers with
-/// [`Mail::Authorized`](crate::shard::api::Mail::Authorized), also after a failure.
+/// [`Mail::Authorized`](crate::mail::Mail::Authorized), also after a failure.
 #[derive(Debug, Clone)]
 pub struct Inquiry {
     /// The connection that waits.

@@ -4,13 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use verge_access::password::Authn;
-pub use verge_broker_types::options::TakeoverWill;
+use verge_broker_types::options::{TakeoverWill, Unreachable};
 use verge_model::limits::MQTT_STRING_BYTES_MAX;
 use verge_mqtt_proto::{ConnackProperties, Connect, ReasonCode, TopicFilter};
 
 use crate::late::LateWindow;
 use crate::shard::handover::steer::SteeringTerms;
-use crate::shard::handover::unreachable::Unreachable;
 
 /// The terms. [`Terms::default`] grants all that the standard has.
 #[derive(Debug, Clone)]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use verge_broker_types::filter::EXCLUSIVE_PREFIX;
 use verge_model::{Millis, Now};
 use verge_mqtt_proto::{PacketId, Subscribe, TopicFilter};
 
@@ -9,8 +10,8 @@ use super::authorize::Check;
 use super::leases::subscription;
 use crate::hub::exclusive::Request;
 use crate::leases::frame::{Answer, Question};
-use crate::mail::{ShardAction, ToHub};
-use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts};
+use crate::mail::HubMail;
+use crate::router::parts::FilterParts;
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, Output};
 use crate::shard::turn::timers::Timer;
@@ -116,7 +117,7 @@ fn ask_server(
     let conn = shard.conns.get(&id).filter(|_| !filters.is_empty())?;
     let (client, mountpoint) = (conn.client.clone()?, conn.mountpoint().unwrap_or_default().into());
     let question = Box::new(Question { ticket, client, mountpoint, subscriptions });
-    shard.turn.outputs.push_back(ShardAction::Hub(ToHub::Question(server, question)));
+    shard.turn.outputs.push_back(Output::Hub(HubMail::Question(server, question)));
     Some(filters)
 }
 
@@ -145,7 +146,7 @@ fn ask_arbiter(
     }
     let client = shard.conns.get(&id).filter(|_| !filters.is_empty())?.client.clone()?;
     let request = Box::new(Request { ticket, client, filters: texts });
-    shard.turn.outputs.push_back(ShardAction::Hub(ToHub::Exclusive(request)));
+    shard.turn.outputs.push_back(Output::Hub(HubMail::Exclusive(request)));
     Some(filters)
 }
 

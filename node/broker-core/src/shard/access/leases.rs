@@ -3,17 +3,19 @@
 use std::sync::Arc;
 
 use verge_access::{Client, Policy};
+use verge_broker_types::ids::ShardIndex;
+use verge_broker_types::report::logged;
 use verge_mesh_proto::grants::Violation;
 use verge_model::ClientKey;
 use verge_mqtt_proto::TopicFilter;
 
-use super::authorize::{Check, logged};
+use super::authorize::Check;
 use super::consent::{self, Subject};
 use crate::leases::Subscription;
-use crate::mail::{ShardAction, ToHub};
+use crate::mail::HubMail;
 use crate::router::parts::FilterParts;
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, ShardIndex};
+use crate::shard::api::{ConnId, Output};
 use crate::shard::session::connect::PendingConnect;
 
 /// Every shard gets the policy, and the first passes it on.
@@ -21,7 +23,7 @@ pub(in crate::shard) fn share_policy(shard: &mut Shard, policy: &Arc<Policy>) {
     if shard.config.index == ShardIndex(0) && shard.shared.leaves.are_used() {
         shard.shared.leases.set_policy(Arc::clone(policy));
         if shard.shared.leaves.is_server() || shard.shared.is_confined() {
-            shard.turn.outputs.push_back(ShardAction::Hub(ToHub::Policy));
+            shard.turn.outputs.push_back(Output::Hub(HubMail::Policy));
         }
     }
 }

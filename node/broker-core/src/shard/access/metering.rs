@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::ShardIndex;
 use verge_model::{Millis, Now, UnixMillis};
 use verge_mqtt_proto::Event;
 use verge_rules::Map;
-use verge_rules::event::AnyEvent;
 use verge_storage::Promise;
 
 use crate::rules::input::extend;
-use crate::shard::api::{ConnId, Pieces, ShardIndex};
+use crate::shard::api::{ConnId, Pieces};
 use crate::shard::connection::Conn;
 use crate::shard::turn::deadline::Due;
 use crate::shard::{Shard, Timer};
@@ -218,7 +218,7 @@ fn close(shard: &mut Shard, to: UnixMillis, now: Now) {
 
 /// Whether a rule selects the event, and its rows can be stored.
 fn can_report(shard: &Shard) -> bool {
-    shard.shared.sql.wants(AnyEvent::Usage) && !shard.shared.storage.is_refusing()
+    shard.shared.sql.wants(verge_rules::Event::Usage) && !shard.shared.storage.is_refusing()
 }
 
 /// Raises the reports that `take` gives, and stores what remains until `to` in the same batch.
@@ -231,7 +231,7 @@ fn report(
     let Shard { shared, tally, turn, config, .. } = shard;
     let mut accounts = shared.realms.accounts.lock();
     for report in take(&mut accounts) {
-        tally.events.push(AnyEvent::Usage, fields(&report), None);
+        tally.events.push(verge_rules::Event::Usage, fields(&report), None);
         turn.promise(Promise::Buffered);
     }
     if let Some(checkpoint) = accounts.checkpoint(config.index, to, now.mono) {

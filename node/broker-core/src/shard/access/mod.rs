@@ -25,7 +25,7 @@
 pub(super) mod applicant;
 pub(super) mod authenticate;
 pub(super) mod authorize;
-pub mod capabilities;
+pub(super) mod capabilities;
 mod common_logins;
 pub(super) mod consent;
 mod enforce;

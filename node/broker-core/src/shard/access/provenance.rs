@@ -9,11 +9,10 @@ use serde::{Deserialize, Serialize};
 use verge_access::directory::copies::Pin;
 use verge_access::mark::Mark;
 use verge_access::{Certificate, Client, Login, Policy};
-use verge_model::internal::writer::Writer;
+use verge_model::writer::Writer;
 use verge_model::{MessageId, NodeKey, Now};
-use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
-use verge_storage::{Batch, Family, Op, Store};
+use verge_storage::{Batch, Family, Op, Store, meta};
 
 /// The bytes before the parts that follow the [`Facts`], which begin with neither.
 const WRITER: u8 = 0xff;

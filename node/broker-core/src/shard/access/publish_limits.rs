@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::scope::Scope;
 use verge_model::{Extent, Millis, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{AckKind, InboundPublish, PacketId, QoS, ReasonCode};
@@ -10,11 +12,10 @@ use crate::meter::Bucket;
 use crate::planner::Deliveries;
 use crate::rules::Interest;
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, Delivery, SessionNo, Terms};
+use crate::shard::api::{ConnId, Delivery, Terms};
 use crate::shard::connection::Conn;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::turn::Effect;
-use crate::topic_policy::Scope;
 use crate::topics::Topic;
 
 /// What a client has published lately.

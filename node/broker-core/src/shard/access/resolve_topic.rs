@@ -3,6 +3,9 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use verge_broker_types::filter::EXCLUSIVE_PREFIX;
+use verge_broker_types::rewrite::Rewritten;
+use verge_broker_types::template::Facts;
 use verge_model::Now;
 use verge_mqtt_proto::topic::TopicError;
 use verge_mqtt_proto::topic::share::{QUEUE_PREFIX, SHARE_PREFIX};
@@ -10,9 +13,7 @@ use verge_mqtt_proto::{TopicFilter, TopicName};
 
 use crate::extension::counts::Counted;
 use crate::extension::delayed::{DELAYED_PREFIX, DelayedTopic};
-use crate::extension::rewrite::Rewritten;
-use crate::extension::template::Facts;
-use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts};
+use crate::router::parts::FilterParts;
 use crate::selection::{Request, Selector};
 use crate::shard::Shard;
 use crate::shard::api::ConnId;

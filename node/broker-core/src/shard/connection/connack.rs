@@ -4,11 +4,12 @@
 //! CONNACK [MQTT-3.2.0-1]. The shard omits what the client can do without, and refuses the client
 //! if the rest still does not fit.
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 use verge_mqtt_proto::{Connack, ReasonCode};
 
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 use crate::shard::connection::Conn;
 
 /// What such a client is told, if that fits.

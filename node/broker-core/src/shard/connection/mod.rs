@@ -27,6 +27,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::memory::Memory;
 use verge_model::wire::API_LISTENER;
 use verge_model::{ClientKey, Now, UnixMillis};
 use verge_mqtt_proto::topic::alias::OutboundAliases;
@@ -36,12 +38,11 @@ use verge_mqtt_proto::{
 };
 
 use crate::keep_alive::KeepAliveMail;
-use crate::memory::Memory;
 use crate::shard::access::authenticate::Authentication;
 use crate::shard::access::guard::Guard;
 use crate::shard::access::metering;
 use crate::shard::access::publish_limits::Meter;
-use crate::shard::api::{ConnId, ConnectionInfo, Output, PIECES_BYTES, SessionNo};
+use crate::shard::api::{ConnId, ConnectionInfo, Output, PIECES_BYTES};
 use crate::shard::connection::streams::Streams;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::connection::vectored_output::Payloads;
@@ -152,7 +153,7 @@ impl Conn {
 
     /// Whether it is one of the node's `[[radios]]`.
     pub(in crate::shard) fn is_radio(&self) -> bool {
-        &*self.listener.name == verge_model::internal::RADIO_LISTENER
+        &*self.listener.name == verge_model::wire::RADIO_LISTENER
     }
 
     pub(in crate::shard) fn wants_bytes(&self) -> bool {

@@ -1,12 +1,13 @@
 //! The last position that each client reported.
 
 use rustc_hash::{FxHashMap, FxHashSet};
+use verge_broker_types::ids::SessionNo;
 use verge_model::wire::POSITION;
 use verge_model::{Circle, Point};
 use verge_mqtt_proto::{InboundPublish, UserProperties};
 
 use crate::places::Places;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 
 /// Positions by connection: of clients that ever said one, while they are connected, so at most as
 /// many as there are connections.

@@ -1,5 +1,6 @@
 //! Handles a client's acknowledgements of its deliveries (MQTT 5.0, 4.3).
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Mutation, Now};
 use verge_mqtt_proto::session::{Inflight, Received};
 use verge_mqtt_proto::{AckKind, PacketId, ReasonCode};
@@ -7,7 +8,6 @@ use verge_mqtt_proto::{AckKind, PacketId, ReasonCode};
 use super::settle_row;
 use crate::debts;
 use crate::ledger::{DropReason, Settled};
-use crate::shard::api::SessionNo;
 use crate::shard::connection::streams::acknowledges;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::turn::Effect;

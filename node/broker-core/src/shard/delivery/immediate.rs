@@ -1,12 +1,13 @@
 //! Shortcuts for a session without a backlog: assigns a packet id and sends a message without
 //! queueing it, and completes an acknowledged message that has nothing behind it.
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 use verge_mqtt_proto::session::Entry;
 
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
-use crate::shard::api::{SessionNo, StreamNo};
+use crate::shard::api::StreamNo;
 use crate::shard::delivery::encode::{first_publish, parts_of, unsendable, write_publish};
 use crate::shard::delivery::sent_commands::may_be_command;
 

@@ -28,6 +28,7 @@ pub(super) mod screen;
 pub(super) mod sent_commands;
 pub(super) mod shared_group;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Mutation, Now};
 use verge_mqtt_proto::session::{Entry, OrderKey, Step};
 use verge_mqtt_proto::{PacketId, PublishParts, QoS};
@@ -38,7 +39,7 @@ use crate::debts;
 use crate::drops::Dropped;
 use crate::ledger::{DropReason, Qos0Drop, Settled};
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, Delivery, SessionNo};
+use crate::shard::api::{ConnId, Delivery};
 use crate::shard::connection::Conn;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::{

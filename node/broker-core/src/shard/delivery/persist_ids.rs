@@ -13,12 +13,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Millis, Now};
 use verge_mqtt_proto::session::{InflightState, OrderKey};
 
 use crate::debts;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 
 /// How long an acknowledgement is awaited before the packet id is stored: longer than one takes over
 /// a radio link, and so short that few are under way when a node ends.

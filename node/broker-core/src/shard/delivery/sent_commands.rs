@@ -8,17 +8,17 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use verge_broker_types::ids::SessionNo;
 use verge_broker_types::message::{COMMAND_ID, COMMAND_REPEAT, COMMAND_REPEATS_MAX, property};
-use verge_model::internal::hash::fnv1a;
+use verge_model::hash::fnv1a;
 use verge_model::{Now, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Entry;
 use verge_mqtt_proto::{InboundPublish, Publish, PublishParts, UserProperties};
-use verge_storage::internal::meta::SENT_COMMANDS;
 use verge_storage::key::KeyBuf;
+use verge_storage::meta::SENT_COMMANDS;
 use verge_storage::{Batch, Family, Op};
 
-use crate::shard::api::SessionNo;
 use crate::shard::connection::Conn;
 use crate::shard::session::Session;
 use crate::shared::NodeShared;

@@ -16,6 +16,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::strategy::Redeliver;
 use verge_model::{Claim, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Entry, InflightState, Loan, StreamTag};
@@ -23,10 +25,10 @@ use verge_mqtt_proto::{PacketId, QoS, TopicFilter};
 
 use crate::debts;
 use crate::ledger::Settled;
+use crate::mail::HubMail;
 use crate::planner::{Deliveries, Moved, MovedMessage};
-use crate::router::Redeliver;
 use crate::shard::Shard;
-use crate::shard::api::{HubMail, Output, SessionNo};
+use crate::shard::api::Output;
 use crate::shard::delivery::screen::DENIED;
 use crate::shard::handover::left_groups;
 use crate::shard::turn::Effect;

@@ -7,11 +7,11 @@
 //! ones until a replica is found. If the node does return with its disk, it reminds the owner of the
 //! segment as any [source](crate::shard::handover::source) does, and the messages arrive late.
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Claim, NodeKey, Now};
 
 use super::recovery_request::await_backup;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 
 impl Shard {
     /// A node is forgotten: a session that pulls segments from it goes on without.

@@ -1,5 +1,6 @@
 //! Combines the answers of the source and of the registry, which the target asks at the same time.
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::RegistryEntry;
 use verge_model::{Claim, ClientKey, Now};
 
@@ -7,7 +8,6 @@ use super::machine::{MoveEvent, Registry};
 use super::roaming_token::Unproven;
 use crate::ledger::Settled;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::registry::update::Replica;
 
 impl Shard {

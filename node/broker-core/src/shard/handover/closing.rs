@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 use verge_mqtt_proto::session::StreamTag;
 
 use super::machine::SealedEvent;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::handover::last_values::{self, Check};
 
 /// How long after a session's routes went a delivery planned before may still be under way between

@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Claim, ClientKey, Millis, Mutation, Now};
 
 use super::machine::{MoveEvent, SegmentEvent};
 use super::segment::Segment;
 use crate::ledger::Settled;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 use crate::shard::offline::preload::Said;
 use crate::shard::session::Ownership;
 use crate::shard::session::connect::PendingConnect;

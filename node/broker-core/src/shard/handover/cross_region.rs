@@ -5,13 +5,14 @@
 //! ([`arrivals`](crate::arrivals)) until all regions are swept. Only then may those
 //! segments close, so a slow clock causes a detour but loses no message.
 
-use verge_mesh_proto::RouteHead;
-use verge_mesh_proto::internal::NO_INCARNATION;
+use verge_broker_types::ids::SessionNo;
+use verge_mesh_proto::{NO_INCARNATION, RouteHead};
 use verge_model::{Mutation, Now};
 
 use crate::leaves::{Lineage, Served};
+use crate::mail::HubMail;
 use crate::shard::Shard;
-use crate::shard::api::{HubMail, Output, SessionNo};
+use crate::shard::api::Output;
 
 impl Shard {
     /// A session has come, and said nothing of its routes yet.

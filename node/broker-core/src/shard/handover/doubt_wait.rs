@@ -1,6 +1,7 @@
 //! Makes QoS 2 messages that are [in doubt](super::doubt) wait, and lets them go when the silent node
 //! answers, is decommissioned, or has been silent for `handover.doubt_max`.
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Claim, Millis, NodeKey, Now};
 use verge_mqtt_proto::session::{Entry, InflightState, OrderKey};
 use verge_mqtt_proto::{InboundPublish, PacketId, QoS, ReasonCode};
@@ -9,7 +10,7 @@ use verge_storage::key::LANE_IMPORTED;
 use super::machine::SegmentEvent;
 use crate::debts;
 use crate::shard::Shard;
-use crate::shard::api::{Delivery, SessionNo};
+use crate::shard::api::Delivery;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::handover::doubt::{Origin, Resume};
 use crate::shard::handover::held_packets::{HeldPackets, Packet};

@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_model::wire::POSITION;
 use verge_model::{ClientKey, Millis, NodeKey, Now};
 use verge_mqtt_proto::{Connect, ReasonCode};
@@ -17,7 +18,7 @@ use verge_storage::key::OpenKey;
 use verge_storage::{Family, Key as _, KeyRange};
 
 use crate::parked::Counted;
-use crate::shard::api::{ConnId, SessionNo, ShardConfig, ShardIndex};
+use crate::shard::api::{ConnId, ShardConfig};
 use crate::shard::connection::Phase;
 use crate::shard::subscribe::dormant;
 use crate::shard::{Session, Shard, Timer};

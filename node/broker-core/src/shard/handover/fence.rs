@@ -9,12 +9,13 @@
 
 use std::collections::BTreeMap;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 
 use super::machine::SealedEvent;
-use crate::mail::{ShardAction, ToHub};
+use crate::mail::HubMail;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
+use crate::shard::api::Output;
 
 /// The ticket that each session waits for.
 #[derive(Debug, Default)]
@@ -37,8 +38,8 @@ pub(super) fn open(shard: &mut Shard, no: SessionNo) {
     if shard.shared.leaves.routes_later() {
         let ticket = shard.number();
         shard.fences.tickets.insert(no, ticket);
-        let mail = ToHub::Fence { shard: shard.config.index, ticket };
-        shard.turn.outputs.push_back(ShardAction::Hub(mail));
+        let mail = HubMail::Fence { shard: shard.config.index, ticket };
+        shard.turn.outputs.push_back(Output::Hub(mail));
     }
 }
 

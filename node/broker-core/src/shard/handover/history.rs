@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Claim, ClientKey, Millis, NodeKey, Now, UnixMillis};
 
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::session::{Ownership, Session};
 use crate::shared::NodeShared;
 

@@ -1,6 +1,7 @@
 //! Delays a session's new messages, for a limited time, until its older log segments arrive
 //! ([`Session::hold`](crate::shard::session::Session::hold)).
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Claim, Mutation, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Hold, OrderKey};
@@ -8,7 +9,6 @@ use verge_storage::key::LANE_IMPORTED;
 
 use super::state::Pace;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::session::Session;
 
 impl Shard {

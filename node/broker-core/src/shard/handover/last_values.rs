@@ -11,18 +11,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::handover::TransferEntry;
 use verge_model::{Hlc, Millis, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::OrderKey;
 use verge_mqtt_proto::{PacketId, QoS, TopicName};
-use verge_storage::internal::meta::LAST_VALUES;
 use verge_storage::key::{KeyBuf, KeyRange};
+use verge_storage::meta::LAST_VALUES;
 use verge_storage::{Batch, Family, Op, Store};
 
 use super::state::Moving;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::session::Session;
 use crate::shared::NodeShared;
 

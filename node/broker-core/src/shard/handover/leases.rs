@@ -1,16 +1,17 @@
 //! Acts on what a server says of a [lease](crate::leases).
 
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::report::logged;
 use verge_mesh_proto::RegistryEntry;
 use verge_model::{ClientKey, NodeKey, Now};
 
 use crate::leases::frame::Cause;
 use crate::ledger::Settled;
-use crate::mail::{LeaseMail, ShardAction, ToHub};
+use crate::mail::{HubMail, LeaseMail};
 use crate::places::Target;
-use crate::shard::access::authorize::logged;
 use crate::shard::access::consent::{self, Subject};
 use crate::shard::access::leases::has_unserved_subscription;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::{ConnId, Output};
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::{Lookup, Shard};
 
@@ -21,7 +22,7 @@ pub(in crate::shard) fn take(shard: &mut Shard, client: &ClientKey, mail: LeaseM
         LeaseMail::Narrowed(server) if has_unserved_subscription(shard, client) => {
             recall(shard, client, server, Cause::BackOffice, now);
             // The offer may fail.
-            shard.turn.outputs.push_back(ShardAction::Hub(ToHub::Policy));
+            shard.turn.outputs.push_back(Output::Hub(HubMail::Policy));
         }
         LeaseMail::Answer(answer) => consent::take_answer(shard, Subject::Permission, &answer),
         LeaseMail::Narrowed(_) | LeaseMail::Probe(_) => {}
@@ -30,7 +31,6 @@ pub(in crate::shard) fn take(shard: &mut Shard, client: &ClientKey, mail: LeaseM
 
 impl Shard {
     /// The connection that has a client's session.
-    #[doc(hidden)]
     #[must_use]
     pub fn connection_of(&self, client: &ClientKey) -> Option<ConnId> {
         self.sessions.get(&self.open_of(client)?)?.conn

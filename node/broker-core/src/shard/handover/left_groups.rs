@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::handover::HandoverFrame;
 use verge_model::{Mutation, Now};
 use verge_mqtt_proto::TopicFilter;
@@ -15,7 +16,6 @@ use verge_mqtt_proto::topic::share::SHARE_PREFIX;
 
 use super::intent::{encode_with, suffix_of};
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::session::Session;
 
 /// Encodes a Pull of `session`.

@@ -2,6 +2,8 @@
 
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::message::BadRecord;
 use verge_mesh_proto::handover::{Cursor, EntryState, TransferEntry};
 use verge_model::{Claim, Class, Epoch, MessageId, Mutation, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
@@ -12,10 +14,10 @@ use verge_storage::key::LANE_OWN;
 
 use crate::debts;
 use crate::ledger::Settled;
-use crate::record::{BadRecord, message_from_afar};
+use crate::record::message_from_afar;
 use crate::router::parts::FilterParts;
 use crate::shard::Shard;
-use crate::shard::api::{Delivery, SessionNo, StreamNo};
+use crate::shard::api::{Delivery, StreamNo};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::shared_group::share_of;
 use crate::shard::handover::reorder::{Place, is_in_line};

@@ -71,7 +71,7 @@ pub(super) mod fence;
 mod frames;
 pub(super) mod header;
 mod held_packets;
-pub mod history;
+pub(super) mod history;
 mod hold_back;
 mod intent;
 pub(super) mod last_values;

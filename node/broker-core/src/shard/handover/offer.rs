@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::handover::{Body, HandoverFrame, Offer, Refusal, SealedHeader};
 use verge_model::{Claim, ClientKey, Millis, NodeKey, Now, UnixMillis};
@@ -26,9 +27,9 @@ use super::machine::MoveEvent;
 use super::segment::Segment;
 use super::state::Pace;
 use crate::leases::holdings::Hold;
-use crate::mail::{ShardAction, ToHub};
+use crate::mail::HubMail;
 use crate::places::Target;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::{ConnId, Output};
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::session::will::SessionWill;
 use crate::shard::{Lookup, Shard, Timer};
@@ -184,7 +185,7 @@ pub(in crate::shard) fn claim_own_sessions(shard: &mut Shard, now: Now) {
         + claimed.count()
         + sought.count()
         + usize::from(shard.offers.lost_at.is_some_and(|at| now.mono < at + RECOVERY));
-    shard.turn.outputs.push_back(ShardAction::Hub(ToHub::UnclaimedSessions(count)));
+    shard.turn.outputs.push_back(Output::Hub(HubMail::UnclaimedSessions(count)));
 }
 
 /// The session that was begun here, while nobody could be asked, beside a segment of this node's earlier disk.

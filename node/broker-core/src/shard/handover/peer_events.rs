@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::wire::Beginning;
 use verge_model::{NodeKey, Now};
 
 use super::publish_barrier;
-use crate::mail::{ShardAction, ToHub};
+use crate::mail::HubMail;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
+use crate::shard::api::Output;
 
 /// Sessions that are looked at when the news comes: all of a roadside unit's, in a millisecond or two.
 const FIRST_PIECE: usize = 256;
@@ -123,5 +124,5 @@ fn tell_beginnings(shard: &mut Shard, server: NodeKey) {
         Beginning { hash, node, session }
     }));
     sessions.sort_unstable_by_key(|beginning| beginning.hash);
-    shard.turn.outputs.push_back(ShardAction::Hub(ToHub::Beginnings { server, sessions }));
+    shard.turn.outputs.push_back(Output::Hub(HubMail::Beginnings { server, sessions }));
 }

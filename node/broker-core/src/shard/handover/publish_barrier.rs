@@ -15,6 +15,8 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::scope::Scope;
 use verge_mesh_proto::{TrailFrame, TrailWord};
 use verge_model::{Class, ClientKey, Millis, Mutation, NodeKey, Now};
 use verge_mqtt_proto::{
@@ -23,12 +25,12 @@ use verge_mqtt_proto::{
 };
 
 use crate::hub::WILL_HOPS;
-use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
+use crate::mail::HubMail;
+use crate::shard::api::{ConnId, Output};
 use crate::shard::connection::streams::api::{StreamEnd, Via};
 use crate::shard::publish::Intake;
 use crate::shard::turn::Effect;
 use crate::shard::{Shard, Timer};
-use crate::topic_policy::Scope;
 
 /// A message passes two carriers at most: one out of its region, one into another.
 const HOPS_MAX: u8 = 2;

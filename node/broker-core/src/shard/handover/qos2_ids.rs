@@ -1,5 +1,6 @@
 //! Keeps a session's [receipts](super::receipts) in step with its packet ids and their rows.
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Claim, Now};
 use verge_mqtt_proto::{InboundPublish, PacketId};
 use verge_storage::key::{Key as _, ReceivedKey};
@@ -10,7 +11,6 @@ use super::machine::SegmentEvent;
 use super::receipts::{Observed, Receipt, Receipts, Slot, digest, in_slot};
 use super::state::Moving;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::session::Session;
 use crate::shard::turn::Effect;
 

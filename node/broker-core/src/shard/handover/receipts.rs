@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use verge_model::Claim;
-use verge_model::internal::hash::{fnv1a, split_mix};
+use verge_model::hash::{fnv1a, split_mix};
 
 /// Data streams have packet ids of their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -22,6 +22,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_broker_types::row_marks::Author;
 use verge_mesh_proto::SubscriptionEntry;
 use verge_mesh_proto::handover::{Body, HandoverFrame, TakenLog};
@@ -31,7 +32,7 @@ use super::machine::{MoveEvent, SegmentEvent};
 use super::segment::Segment;
 use crate::rules::order::Move;
 use crate::shard::Shard;
-use crate::shard::api::{SessionNo, Side};
+use crate::shard::api::Side;
 
 /// From which question to the old owner on others are asked: it has had 200 ms.
 const ASKED_FIRST: u32 = 2;

@@ -30,6 +30,8 @@ use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;
 
 use rustc_hash::{FxBuildHasher, FxHashMap};
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::scope::Scope;
 use verge_mesh_proto::handover::{Cursor, TransferEntry};
 use verge_model::{Claim, Class, MessageId, Millis, Mutation, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
@@ -38,11 +40,10 @@ use verge_storage::key::LANE_OWN;
 
 use super::segment::Segment;
 use crate::shard::Shard;
-use crate::shard::api::{Delivery, SessionNo};
+use crate::shard::api::Delivery;
 use crate::shard::handover::merge::put_behind;
 use crate::shard::handover::places::Places;
 use crate::shard::session::Session;
-use crate::topic_policy::Scope;
 
 /// Most publishers that a session tells apart, at some 250 bytes each. Further ones count as one.
 const PUBLISHERS_MAX: usize = 256;

@@ -2,11 +2,11 @@
 //! [`PullWindow`](crate::shard::handover::pull_window::PullWindow), and the next ones when answers
 //! arrive.
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::handover::Body;
 use verge_model::{Claim, ClientKey, NodeKey, Now};
 
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::handover::pull_window::{Answer, Kind};
 
 impl Shard {

@@ -4,10 +4,11 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::crdt::sessions::{FragmentState, RegistryEntry};
 use verge_model::{Claim, ClientKey, Now};
 
-use crate::shard::api::{Answered, SessionNo};
+use crate::shard::api::Answered;
 use crate::shard::handover::doubt::Resume;
 use crate::shard::handover::unreachable::prefers_waiting;
 use crate::shard::registry::lookup::Lookup;

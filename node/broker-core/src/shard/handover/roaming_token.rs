@@ -15,6 +15,7 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::RegistryEntry;
 use verge_mesh_proto::handover::Refusal;
 use verge_model::{Claim, ClientKey, NodeKey, Now};
@@ -22,7 +23,6 @@ use verge_model::{Claim, ClientKey, NodeKey, Now};
 use super::machine::{MoveEvent, Registry};
 use crate::shard::Shard;
 use crate::shard::api::Answered;
-use crate::shard::api::SessionNo;
 use crate::shard::registry::lookup::Lookup;
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::subscribe::nearby;

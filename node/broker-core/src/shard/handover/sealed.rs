@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Claim, ClientKey, Millis, UnixMillis};
 use verge_mqtt_proto::session::OrderKey;
 
 use super::machine::{SealedEvent, SealedState};
-use crate::shard::api::SessionNo;
 use crate::shard::session::{Ownership, Session};
 
 /// A client, and the ownership epoch under which its log segment was written.

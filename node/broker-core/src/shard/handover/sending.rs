@@ -1,5 +1,7 @@
 //! Answers a target's Pull with the next entries of a sealed segment, and deletes those that it has.
 
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::message::message_to_record;
 use verge_mesh_proto::handover::{Body, Cursor, EntryState, HandoverFrame, Refusal, TransferEntry};
 use verge_model::{Mutation, NodeKey, Now};
 use verge_mqtt_proto::session::{Entry, InflightState, OrderKey, Outbound};
@@ -9,9 +11,8 @@ use super::merge::would_pass_its_line;
 use super::source::{REMINDER_FIRST, REMINDER_LAST};
 use crate::debts;
 use crate::ledger::Settled;
-use crate::record::message_to_record;
 use crate::shard::Shard;
-use crate::shard::api::{SessionNo, Side};
+use crate::shard::api::Side;
 use crate::shard::session::{Session, cursor_of, order_of};
 
 /// A chunk of entries ends with the one that reaches this size: a few frames of a link in flight,

@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::crdt::sessions::FragmentState;
 use verge_mesh_proto::handover::{Body, HandoverFrame, Refusal};
@@ -19,8 +20,9 @@ use verge_mqtt_proto::session::{Hold, OrderKey};
 
 use super::machine::{MoveEvent, SealedEvent, SealedState};
 use crate::ledger::Settled;
+use crate::mail::HubMail;
 use crate::shard::Shard;
-use crate::shard::api::{HubMail, Output, SessionNo, Side};
+use crate::shard::api::{Output, Side};
 use crate::shard::offline::preload::Said;
 use crate::shard::registry::lookup::LogThatWaits;
 use crate::shard::session::{Ownership, Sealed, Session};

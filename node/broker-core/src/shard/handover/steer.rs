@@ -14,10 +14,10 @@ use verge_model::{ClientKey, Millis, NodeKey, Now, Point};
 use verge_mqtt_proto::Connect;
 
 use super::redirect::entrance_of;
-use crate::mail::{ShardAction, ToHub};
+use crate::mail::HubMail;
 use crate::places::surroundings::{Lookout, Purpose, Surrounding};
 use crate::shard::Shard;
-use crate::shard::api::ConnId;
+use crate::shard::api::{ConnId, Output};
 
 /// The user property (3.1.2.11.8) of CONNECT by which a 5.0 client says that it goes where a Server
 /// Reference sends it, whatever its value.
@@ -160,7 +160,7 @@ impl Shard {
             .then(|| self.shared.places.look_around(at, purpose, now.mono))?
         {
             Lookout::Known(answer) => return Some(answer),
-            Lookout::Ask => self.turn.outputs.push_back(ShardAction::Hub(ToHub::Locate(at))),
+            Lookout::Ask => self.turn.outputs.push_back(Output::Hub(HubMail::Locate(at))),
             Lookout::Awaited | Lookout::Unknown => {}
         }
         None

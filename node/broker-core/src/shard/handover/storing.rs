@@ -1,5 +1,6 @@
 //! Stores what a target has pulled, and tells the import whether that succeeded.
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::handover::{EntryState, TransferEntry};
 use verge_model::{Claim, Now};
 use verge_mqtt_proto::QoS;
@@ -8,7 +9,6 @@ use verge_mqtt_proto::session::Stored;
 use super::machine::SegmentEvent;
 use crate::ledger::{DropReason, Opened, Settled};
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::queue::size::{IN_MEMORY_MAX, Size};
 use crate::shard::turn::Effect;
 

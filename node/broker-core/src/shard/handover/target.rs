@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::handover::{Action, Body, HandoverFrame, Import, Refusal, SealedHeader};
 use verge_model::{Claim, ClientKey, Mutation, NodeKey, Now};
@@ -15,9 +16,10 @@ use super::machine::{MoveEvent, Registry, Routes, SegmentEvent, Source};
 use super::segment::Segment;
 use super::state::Pace;
 use crate::arrivals::SEGMENTS_PATIENT;
+use crate::mail::HubMail;
 use crate::router::parts::FilterParts;
 use crate::shard::Shard;
-use crate::shard::api::{HubMail, Output, SessionNo, Side};
+use crate::shard::api::{Output, Side};
 use crate::shard::handover::intent::{Intent, encode_with};
 use crate::shard::registry::lookup::LogThatWaits;
 use crate::shard::registry::update::merge_entry;

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-pub use verge_broker_types::options::Unreachable;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::options::Unreachable;
 use verge_broker_types::row_marks::Author;
 use verge_model::{ClientKey, NodeKey, Now};
 use verge_mqtt_proto::ReasonCode;
@@ -11,8 +12,7 @@ use verge_mqtt_proto::ReasonCode;
 use super::machine::{MoveEvent, Registry, SegmentEvent};
 use crate::rules::order::Move;
 use crate::shard::Shard;
-use crate::shard::api::Answered;
-use crate::shard::api::{ConnId, SessionNo, ShardConfig};
+use crate::shard::api::{Answered, ConnId, ShardConfig};
 use crate::shard::subscribe::nearby;
 
 /// The user property, and its value, by which CONNACK says that the session's last owner was not heard: what

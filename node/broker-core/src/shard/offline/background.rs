@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_model::{Incarnation, Now, UnixMillis};
 use verge_storage::key::{QueueKey, TimerKey};
 use verge_storage::record::SessionState;
@@ -16,7 +17,6 @@ use verge_storage::{Family, Key as _, KeyBuf, KeyRange, StoreError, StoreRows as
 
 use crate::parked::Counted;
 use crate::shard::Shard;
-use crate::shard::api::{SessionNo, ShardIndex};
 use crate::shard::offline::ledger_scan::{self, Counting};
 use crate::shard::offline::restored::{queue_before, readable};
 use crate::shard::offline::scan::{EVERY, NEXT_LOAD, NEXT_PAGE, ROWS_AT_ONCE};

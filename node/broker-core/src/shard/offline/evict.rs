@@ -13,12 +13,12 @@
 use std::collections::VecDeque;
 
 use rustc_hash::FxHashSet;
+use verge_broker_types::ids::SessionNo;
 use verge_model::{ClientKey, Millis, Now};
 use verge_storage::key::OpenKey;
 use verge_storage::{Key as _, KeyBuf, Promise};
 
 use crate::parked::Counted;
-use crate::shard::api::SessionNo;
 use crate::shard::offline::client_filter::Known;
 use crate::shard::offline::queue_summary::Slots;
 use crate::shard::turn::Effect;

@@ -13,13 +13,13 @@
 //! [`background`](crate::shard::offline::background) drives the scan.
 
 use bytes::Bytes;
+use verge_broker_types::ids::SessionNo;
 use verge_model::UnixMillis;
 use verge_mqtt_proto::session::Waiting;
 use verge_storage::KeyRange;
 use verge_storage::key::{LANE_OWN, QueueKey};
 use verge_storage::record::{Held, QueueRecord, Record as _};
 
-use crate::shard::api::SessionNo;
 use crate::shard::offline::restored::place_of;
 
 /// Rows read at once, some hundred microseconds' work. A hundred pages a second are a million

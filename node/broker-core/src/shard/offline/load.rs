@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_model::{Class, ClientKey, MessageId, Now};
 use verge_mqtt_proto::PacketId;
@@ -23,7 +24,6 @@ use crate::debts;
 use crate::ledger::{Opened, Settled};
 use crate::parked::Counted;
 use crate::shard::Shard;
-use crate::shard::api::{SessionNo, ShardIndex};
 use crate::shard::handover::reorder::is_in_line;
 use crate::shard::handover::target::SEEN_BEYOND_LINGER;
 use crate::shard::offline::preload::Ahead;

@@ -16,6 +16,7 @@
 use std::collections::VecDeque;
 
 use rustc_hash::FxHashMap;
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Claim, ClientKey, NodeKey, Now};
 use verge_mqtt_proto::ReasonCode;
 use verge_mqtt_proto::session::Waiting;
@@ -25,7 +26,6 @@ use verge_storage::{Family, Key as _, KeyRange, Store, StoreError, StoreRows as 
 
 use crate::parked::Counted;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::offline::restored::{damaged, place_of, queue_before, readable};
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::turn::scheduler::MESSAGES_A_TURN;

@@ -12,6 +12,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use rustc_hash::FxHashMap;
+use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_model::{Class, Now};
 use verge_mqtt_proto::session::{Held, OrderKey, OutboundLimits, Waiting};
 use verge_storage::key::LANE_OWN;
@@ -21,7 +22,7 @@ use verge_storage::{Batch, Promise, StoreError, StoreRows as _};
 use crate::ledger::{DropReason, Opened, Settled};
 use crate::parked::Counted;
 use crate::shard::Shard;
-use crate::shard::api::{Delivery, HolderView, SessionNo, ShardIndex};
+use crate::shard::api::{Delivery, HolderView};
 use crate::shard::offline::preload::Ahead;
 use crate::shard::offline::restored::readable;
 use crate::shard::offline::spill::{ROW_BYTES_MIN, RowKeys, Spilled, kept_max};

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use verge_broker_types::ids::ShardIndex;
 use verge_model::MessageId;
 use verge_mqtt_proto::session::{Entry, InflightState, OrderKey, Subscription, Waiting};
 use verge_mqtt_proto::{PacketId, TopicFilter};
@@ -11,7 +12,6 @@ use verge_storage::record::{Held, InflightRecord, QueueRecord, SeenRecord, Sessi
 use verge_storage::{Key as _, KeyRange, Store, StoreError, StoreRows};
 
 use crate::record::{queue_bytes_of, subscription_from_record};
-use crate::shard::api::ShardIndex;
 use crate::shard::handover::qos2_ids::read_receipts;
 use crate::shard::handover::receipts::Receipt;
 use crate::shard::offline::preload::Ahead;

@@ -1,13 +1,13 @@
 //! Writes all rows of a session again, when [`Rewrite`](crate::shard::offline::rewrite::Rewrite)
 //! says that it is due.
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::session::{InflightState, OrderKey, Stored};
 
 use crate::debts;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::turn::Effect;
 
 impl Shard {

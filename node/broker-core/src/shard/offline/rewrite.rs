@@ -9,9 +9,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Millis;
 
-use crate::shard::api::SessionNo;
 use crate::shard::turn::deadline::Due;
 use crate::shard::turn::timers::{Timer, Timers};
 

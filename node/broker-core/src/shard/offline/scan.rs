@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{ClientKey, Millis, Now, UnixMillis};
 use verge_storage::key::{OpenKey, SessionKey, TimerKey};
 use verge_storage::record::{OpenRecord, SessionRecord};
@@ -19,7 +20,6 @@ use verge_storage::{
 };
 
 use crate::parked::Counted;
-use crate::shard::api::SessionNo;
 use crate::shard::offline::restored::readable;
 use crate::shard::turn::deadline::Due;
 use crate::shard::turn::timers::{Timer, Timers};

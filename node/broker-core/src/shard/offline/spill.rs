@@ -1,12 +1,12 @@
 //! Moves the positions of long offline queues from their [summaries](super::queue_summary) to the store, once they
 //! take too much memory. The queue's own rows cannot stand in for them: some are of deliveries still in transit.
 
+use verge_broker_types::ids::SessionNo;
 use verge_mqtt_proto::session::Held;
-use verge_storage::internal::meta::QUEUE_POSITIONS;
 use verge_storage::key::KeyBuf;
+use verge_storage::meta::QUEUE_POSITIONS;
 use verge_storage::{Batch, Family, KeyRange, Op, StoreError};
 
-use crate::shard::api::SessionNo;
 use crate::shared::NodeShared;
 
 /// The fewest bytes of positions that are worth a row.

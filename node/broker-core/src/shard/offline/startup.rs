@@ -15,6 +15,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use verge_broker_types::filter::EXCLUSIVE_PREFIX;
+use verge_broker_types::ids::{SessionNo, ShardIndex};
+use verge_broker_types::message::message_from_record;
 use verge_model::Now;
 use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::session::StreamTag;
@@ -24,13 +27,11 @@ use verge_storage::{Family, KeyRange, Store, StoreError, StoreRows};
 
 use crate::extension::exclusive::Claim;
 use crate::leaves::{Lineage, Served};
-use crate::record::{message_from_record, planned_as, subscription_from_record};
+use crate::record::{planned_as, subscription_from_record};
 use crate::retained::RetainedValue;
 use crate::router::Subscriber;
-use crate::router::parts::EXCLUSIVE_PREFIX;
 use crate::selection;
 use crate::shard::Shard;
-use crate::shard::api::{SessionNo, ShardIndex};
 use crate::shard::offline::preload::Ahead;
 use crate::shard::offline::queue_summary::Noted;
 pub use crate::shard::offline::restored::RestoredSession;

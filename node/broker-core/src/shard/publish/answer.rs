@@ -1,13 +1,15 @@
 //! Acknowledges or refuses a PUBLISH, and hands out the deliveries of its plan.
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Mutation, Now};
 use verge_mqtt_proto::{AckKind, InboundPublish, QoS, ReasonCode};
 use verge_storage::Promise;
 
 use super::{Source, early};
+use crate::mail::HubMail;
 use crate::planner::Plan;
 use crate::shard::Shard;
-use crate::shard::api::{HubMail, Output, SessionNo};
+use crate::shard::api::Output;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::turn::Effect;
 use crate::shard::turn::publish_order::Behind;

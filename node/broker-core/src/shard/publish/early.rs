@@ -11,12 +11,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashSet;
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 use verge_mqtt_proto::QoS;
 
 use crate::planner::Deliveries;
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, Delivery, SessionNo};
+use crate::shard::api::{ConnId, Delivery};
 use crate::shard::turn::Effect;
 use crate::shard::turn::publish_order::Behind;
 

@@ -18,12 +18,14 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
+use verge_broker_types::ids::SessionNo;
 use verge_model::{NodeKey, Now};
 use verge_mqtt_proto::QoS;
 
+use crate::mail::HubMail;
 use crate::planner::Deliveries;
 use crate::shard::Shard;
-use crate::shard::api::{Delivery, HubMail, Output, SessionNo};
+use crate::shard::api::{Delivery, Output};
 use crate::shard::replication::sender::CopySaid;
 
 /// Debts taken on at once of clients that are away: half a millisecond's work.

@@ -9,17 +9,18 @@
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use verge_broker_types::events::EventKind;
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 use verge_mqtt_proto::session::{Lent, Loan, OrderKey};
 use verge_mqtt_proto::{AckKind, InboundPublish, QoS, ReasonCode, TopicFilter};
 use verge_storage::key::LANE_OWN;
 
-use crate::extension::events::EventKind;
 use crate::router::Match;
 use crate::rules::Interest;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
-use crate::shard::api::{ConnId, SessionNo, StreamNo};
+use crate::shard::api::{ConnId, StreamNo};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::write_publish;
 use crate::shard::delivery::sent_commands::is_command;

@@ -7,6 +7,8 @@
 //! Clients cannot tell which path a message took.
 
 use verge_access::{Action, Request};
+use verge_broker_types::events::EventKind;
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Class, Now};
 use verge_mqtt_proto::session::{Lent, Loan, OrderKey, Receipt};
 use verge_mqtt_proto::{
@@ -15,11 +17,10 @@ use verge_mqtt_proto::{
 use verge_storage::key::LANE_OWN;
 
 use crate::admission::Policy;
-use crate::extension::events::EventKind;
 use crate::router::Match;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
-use crate::shard::api::{ConnId, SessionNo, StreamNo};
+use crate::shard::api::{ConnId, StreamNo};
 use crate::shard::connection::Conn;
 use crate::shard::publish::fast_acked::may_lend;
 use crate::topics::{TOPIC_BYTES_MAX, Topic};

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Circle, ClientId, Now, Point};
 use verge_mqtt_proto::InboundPublish;
 use verge_v2x::Verdict;
@@ -10,7 +11,7 @@ use verge_warnings::accept::{Privilege, Publisher};
 use verge_warnings::v2x::Reading;
 
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 use crate::topics::Topic;
 
 impl Shard {

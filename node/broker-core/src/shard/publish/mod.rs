@@ -56,6 +56,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::scope::Scope;
 use verge_model::{Class, Extent, Now, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{
@@ -69,9 +71,8 @@ use crate::rules::Interest;
 use crate::shard::Shard;
 use crate::shard::access::applicant::Connected;
 use crate::shard::access::resolve_topic::Named;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 use crate::shard::connection::streams::api::Via;
-use crate::topic_policy::Scope;
 use crate::topics::Topic;
 
 /// Whose message is accepted.

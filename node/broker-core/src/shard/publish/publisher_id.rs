@@ -4,9 +4,9 @@
 //! carries the full name of its publisher's session as one string, [`ClientKey::author`], and No
 //! Local withholds it from that session only [MQTT-3.8.3-3].
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::ClientId;
 
-use crate::shard::api::SessionNo;
 use crate::shard::session::Session;
 
 /// Authors' texts of sessions with a principal. Clients publish in bursts, so the last one asked

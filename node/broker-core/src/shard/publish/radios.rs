@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use verge_model::Now;
-use verge_model::Principal;
-use verge_model::internal::PUBLISHER_PROPERTY;
+use verge_model::wire::PUBLISHER_PROPERTY;
+use verge_model::{Now, Principal};
 use verge_mqtt_proto::OwnedPublishProperties;
 use verge_warnings::v2x::Radio;
 

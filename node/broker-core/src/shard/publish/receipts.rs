@@ -1,11 +1,11 @@
 //! The packet identifiers of inbound QoS 2 messages, from PUBLISH to PUBREL.
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 use verge_mqtt_proto::session::Receipt;
 use verge_mqtt_proto::{AckKind, InboundPublish, PacketId, ReasonCode};
 
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::turn::Effect;
 

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use verge_access::Action;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::report::logged;
 use verge_model::Now;
 use verge_mqtt_proto::{InboundPublish, QoS, ReasonCode, TopicName};
 use verge_v2x::Unverified;
@@ -9,7 +11,6 @@ use verge_warnings::accept::Refusal as WarningRefusal;
 
 use crate::admission::Refusal;
 use crate::shard::Shard;
-use crate::shard::api::{SessionNo, logged};
 use crate::shard::connection::streams::api::Via;
 
 enum Response {

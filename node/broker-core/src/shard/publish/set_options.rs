@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{ClientKey, Now};
 use verge_mqtt_proto::{InboundPublish, ReasonCode};
 
@@ -10,11 +11,11 @@ use crate::admission::{Applicant as _, Origin, Refusal};
 use crate::keep_alive::{
     BULK_TOPIC, Bulk, KeepAliveMail, OWN_TOPIC, ReturnPath, hash_of, parse_bulk, parse_seconds,
 };
-use crate::mail::{ShardAction, ToHub};
+use crate::mail::HubMail;
 use crate::planner::Plan;
 use crate::shard::Shard;
 use crate::shard::access::applicant::Connected;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::{ConnId, Output};
 use crate::shard::connection::Conn;
 use crate::shard::connection::streams::api::Via;
 
@@ -130,5 +131,5 @@ pub(in crate::shard) fn note_client(shard: &mut Shard, id: ConnId, mail: fn(u32)
 }
 
 fn tell_hub(shard: &mut Shard, mail: KeepAliveMail) {
-    shard.turn.outputs.push_back(ShardAction::Hub(ToHub::KeepAlive(mail)));
+    shard.turn.outputs.push_back(Output::Hub(HubMail::KeepAlive(mail)));
 }

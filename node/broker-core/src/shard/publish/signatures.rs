@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 use verge_mqtt_proto::InboundPublish;
 use verge_v2x::{Unverified, Verdict};
@@ -15,7 +16,7 @@ use verge_warnings::v2x::Verification;
 use crate::rules::Ingress;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
-use crate::shard::api::{ConnId, SessionNo, StreamNo};
+use crate::shard::api::{ConnId, StreamNo};
 use crate::shard::connection::streams::api::Via;
 
 /// Most bytes of a connection's verified payloads that are kept: what a handover sets aside.

@@ -6,6 +6,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use verge_broker_types::events::{EventKind, EventPayload};
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Class, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{QoS, ReasonCode, TopicFilter, TopicName};
@@ -13,10 +15,9 @@ use verge_rules::Event;
 
 use crate::admission::{Draft, Origin, admit};
 use crate::extension::counts::Counted;
-use crate::extension::events::{EventKind, EventPayload};
 use crate::router;
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, NodeMessage, SessionNo};
+use crate::shard::api::{ConnId, NodeMessage};
 use crate::shard::publish::Source;
 
 impl Shard {

@@ -13,12 +13,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_model::{Class, Millis, Now};
 use verge_mqtt_proto::{InboundPublish, QoS};
 
+use crate::mail::Mail;
 use crate::meter::Bucket;
 use crate::pressure::Slow;
-use crate::shard::api::{ConnId, Mail, Output, SessionNo, ShardConfig, ShardIndex};
+use crate::shard::api::{ConnId, Output, ShardConfig};
 use crate::shard::queue::give_way::GivingWay;
 use crate::shard::queue::overflow::Full;
 use crate::shard::queue::reject::may_reject;

@@ -10,12 +10,12 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use verge_broker_types::ids::SessionNo;
 use verge_mqtt_proto::session::{OrderKey, Outbound};
 use verge_storage::key::QueueKey;
 use verge_storage::record::{Held, QueueRecord, Record as _};
 use verge_storage::{Batch, Family, Key as _, KeyRange, Store, StoreError, StoreRows as _};
 
-use crate::shard::api::SessionNo;
 use crate::shard::offline::ledger_scan::ROWS_AT_ONCE;
 
 /// A queue with more stored rows than this is deleted in pages.

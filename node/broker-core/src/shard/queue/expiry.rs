@@ -9,10 +9,10 @@
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Millis, Now, UnixMillis};
 use verge_mqtt_proto::session::{OrderKey, Outbound};
 
-use crate::shard::api::SessionNo;
 use crate::shard::turn::deadline::Due;
 use crate::shard::turn::timers::{Timer, Timers};
 

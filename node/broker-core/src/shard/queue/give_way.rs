@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::queue::QueuePolicy;
 use verge_model::{Class, Now};
 use verge_mqtt_proto::session::Oldest;
 
 use super::overflow::STUCK;
-use crate::extension::queue::QueuePolicy;
 use crate::ledger::DropReason;
-use crate::shard::api::SessionNo;
 use crate::shard::{Session, Shard};
 
 /// Messages that are dropped in one turn.

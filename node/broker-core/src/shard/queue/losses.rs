@@ -2,13 +2,13 @@
 //!
 //! The count is stored, and follows the header of a session that moves.
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
-use verge_storage::internal::meta::DROPPED;
 use verge_storage::key::KeyBuf;
+use verge_storage::meta::DROPPED;
 use verge_storage::{Batch, Family, Op, Store};
 
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::session::Session;
 
 /// Adds those that [another node](crate::loss_notices) has dropped.

@@ -31,10 +31,10 @@ mod reject;
 pub(super) mod size;
 pub(super) mod slow_consumer;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 
 /// Pages of expired messages that one check drops; a page is a few dozen of each class.
 const EXPIRED_PAGES: usize = 16;

@@ -17,14 +17,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::queue::QueuePolicy;
 use verge_model::{Class, Millis, NodeKey, Now};
-use verge_mqtt_proto::session::{Entry, Oldest};
-use verge_mqtt_proto::session::{Outbound, OutboundLimits, Stored};
+use verge_mqtt_proto::session::{Entry, Oldest, Outbound, OutboundLimits, Stored};
 
 use crate::debts;
-use crate::extension::queue::QueuePolicy;
 use crate::ledger::{DropReason, Settled};
-use crate::shard::api::SessionNo;
 use crate::shard::queue::reject::Listed;
 use crate::shard::queue::size::{IN_MEMORY_MAX, Size};
 use crate::shard::subscribe::nearby;

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use smallvec::SmallVec;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::message::{BadRecord, message_from_record};
 use verge_model::{Class, Millis, Now};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -21,8 +23,7 @@ use verge_storage::{Family, Key as _, Store, StoreError, StoreRows as _};
 use super::size::{IN_MEMORY_MAX, Size};
 use crate::drops::Dropped;
 use crate::ledger::{DropReason, Settled};
-use crate::record::{BadRecord, message_from_afar, message_from_record};
-use crate::shard::api::SessionNo;
+use crate::record::message_from_afar;
 use crate::shard::delivery::shared_group::share_of;
 use crate::shard::{Shard, Timer};
 

@@ -20,12 +20,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::{FxHashMap, FxHashSet};
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Millis, Now};
 use verge_mqtt_proto::session::{Outbound, Wanted};
 use verge_storage::{Store, StoreError};
 
 use crate::shard::Shard;
-use crate::shard::api::{Output, SessionNo};
+use crate::shard::api::Output;
 use crate::shard::queue::paging::{Page, read};
 
 /// Most entries of a page: what is sent in one turn to all that are behind.
@@ -55,7 +56,7 @@ pub struct QueueRead {
 
 impl QueueRead {
     /// Reads it: on a thread that may wait for a disk. The result goes back by
-    /// [`Mail::QueueRead`](crate::shard::api::Mail::QueueRead).
+    /// [`Mail::QueueRead`](crate::mail::Mail::QueueRead).
     #[must_use]
     pub fn perform(self) -> QueuePage {
         self.perform_with(|| ())

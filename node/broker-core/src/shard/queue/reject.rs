@@ -5,17 +5,17 @@
 
 use std::time::Duration;
 
-use verge_broker_types::filter::overlap;
+use verge_access::readable::filters::overlap;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::queue::QueuePolicy;
 use verge_model::{Millis, Now};
-use verge_mqtt_proto::TopicFilter;
-use verge_mqtt_proto::{InboundPublish, QoS};
+use verge_mqtt_proto::{InboundPublish, QoS, TopicFilter};
 
-use crate::extension::queue::QueuePolicy;
 use crate::full_routes::{Marker, Refuses};
-use crate::mail::{ShardAction, ToHub};
+use crate::mail::HubMail;
 use crate::router::RemoteMatch;
 use crate::router::parts::FilterParts;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::{ConnId, Output};
 use crate::shard::queue::overflow::LOOK_AGAIN;
 use crate::shard::{Session, Shard, Timer};
 use crate::shared::NodeShared;
@@ -86,14 +86,14 @@ impl Shard {
         let Some(session) = self.sessions.get(&no) else { return };
         let policy = self.session_policy(no);
         self.shared.router.pressure().set_full(no, policy);
-        let mail = ToHub::QueueFull(no, markers(session, policy, &self.shared));
-        self.turn.outputs.push_back(ShardAction::Hub(mail));
+        let mail = HubMail::QueueFull(no, markers(session, policy, &self.shared));
+        self.turn.outputs.push_back(Output::Hub(mail));
     }
 
     pub(super) fn unlist(&mut self, no: SessionNo, listed: Listed) {
         self.timers.cancel(listed.due, Timer::Full(no));
         self.shared.router.pressure().clear_full(no);
-        self.turn.outputs.push_back(ShardAction::Hub(ToHub::QueueFull(no, Vec::new())));
+        self.turn.outputs.push_back(Output::Hub(HubMail::QueueFull(no, Vec::new())));
     }
 
     /// Whether a PUBLISH is refused, since a queue that it is for is full, here or at another node.

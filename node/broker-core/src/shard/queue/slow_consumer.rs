@@ -1,4 +1,4 @@
-//! Deals with slow consumers while the node's [memory](crate::memory) is full.
+//! Deals with slow consumers while the node's [memory](verge_broker_types::memory) is full.
 //!
 //! Each queue has a limit but their sum has none: forty clients that never read would hold forty
 //! full queues. While memory is full, a client may therefore have only [a little](HOARD_BYTES)
@@ -13,10 +13,10 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::memory::Memory;
 use verge_model::Now;
 
-use crate::memory::Memory;
-use crate::shard::api::SessionNo;
 use crate::shard::{Session, Shard, Timer};
 
 /// What a client may be owed, in bytes: half of what its socket holds.

@@ -17,13 +17,15 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::handover::Refusal;
 use verge_model::{Claim, ClientKey, Millis, NodeKey, Now};
 
 use crate::ledger::Settled;
+use crate::mail::HubMail;
 use crate::shard::Shard;
-use crate::shard::api::{Answered, HubMail, Output, SessionNo};
+use crate::shard::api::{Answered, Output};
 use crate::shard::offline::preload::Said;
 use crate::shard::registry::lookup::Lookup;
 use crate::shard::registry::update::Replica;

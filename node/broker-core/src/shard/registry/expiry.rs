@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_model::{ClientKey, Millis, Now};
 
 use crate::ledger::Settled;
 use crate::own_clock::LEAD_MIN;
 use crate::shard::Shard;
-use crate::shard::api::{Answered, SessionNo};
+use crate::shard::api::Answered;
 use crate::shard::registry::lookup::Lookup;
 use crate::shard::session::{Ownership, Session};
 

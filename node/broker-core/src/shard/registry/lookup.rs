@@ -3,12 +3,15 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::options::Unreachable;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::handover::{Body, HandoverFrame, Refusal};
 use verge_model::{Claim, ClientKey, Millis, Now};
 use verge_mqtt_proto::ReasonCode;
 
-use crate::shard::api::{Answered, ConnId, HubMail, Output, SessionNo, Unreachable};
+use crate::mail::HubMail;
+use crate::shard::api::{Answered, ConnId, Output};
 use crate::shard::handover::offer::Offered;
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::{Shard, Timer};

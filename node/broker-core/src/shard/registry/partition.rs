@@ -8,13 +8,13 @@
 use std::collections::BTreeSet;
 
 use rustc_hash::FxHashSet;
-use verge_mesh_proto::internal::Unsubscribed;
+use verge_broker_types::ids::SessionNo;
+use verge_mesh_proto::Unsubscribed;
 use verge_model::{Mutation, NodeKey, Now};
 use verge_mqtt_proto::TopicFilter;
 
 use super::update::Change;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 
 /// Most sessions remembered as claimed anew; then each may be once more.
 const CLAIMED_MAX: usize = 65_536;

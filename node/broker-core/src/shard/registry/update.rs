@@ -11,19 +11,20 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
+use verge_mesh_proto::Unsubscribed;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::handover::SealedHeader;
-use verge_mesh_proto::internal::Unsubscribed;
-use verge_model::UnixMillis;
-use verge_model::{Claim, ClientKey, Millis, Now};
+use verge_model::{Claim, ClientKey, Millis, Now, UnixMillis};
 use verge_mqtt_proto::TopicFilter;
 use verge_storage::record::SessionRecord;
 use verge_storage::{StoreError, StoreRows as _};
 
+use crate::mail::HubMail;
 use crate::parked::Counted;
 use crate::record::subscription_to_entry;
 use crate::shard::Shard;
-use crate::shard::api::{HubMail, Output, SessionNo};
+use crate::shard::api::Output;
 use crate::shard::offline::restored::{read_subscriptions, readable};
 use crate::shard::session::Session;
 use crate::shard::subscribe::selecting;

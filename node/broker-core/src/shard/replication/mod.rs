@@ -17,5 +17,5 @@
 
 pub(super) mod forward_index;
 pub(super) mod recovery_reply;
-pub mod sender;
+pub(super) mod sender;
 pub(super) mod wills;

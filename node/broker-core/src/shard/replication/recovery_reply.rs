@@ -13,6 +13,7 @@ use std::hash::BuildHasher as _;
 
 use bytes::Bytes;
 use rustc_hash::FxBuildHasher;
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::SubscriptionEntry;
 use verge_mesh_proto::handover::{Body, HandoverFrame, Refusal, TakenLog};
 use verge_model::{Claim, Class, ClientKey, NodeKey, Now};
@@ -27,7 +28,6 @@ use verge_storage::{Batch, Family, LogKey, Numbering, Op, Store, StoreError, Sto
 
 use crate::parked::Counted;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::offline::preload::Ahead;
 use crate::shard::offline::queue_summary::Noted;
 use crate::shard::offline::restored::{self, readable};

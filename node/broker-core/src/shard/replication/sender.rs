@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_model::{Claim, ClientKey, Mutation, NodeKey, Now};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::session::{InflightState, OrderKey};
@@ -19,8 +20,9 @@ use verge_storage::{Family, KeyRange, Store, StoreError, StoreRows as _};
 use crate::copies::record::CopyWriter;
 use crate::copies::{self, Elsewhere};
 use crate::debts;
+use crate::mail::HubMail;
 use crate::parked::Counted;
-use crate::shard::api::{HubMail, Output, SessionNo, ShardIndex, Ticket};
+use crate::shard::api::{Output, Ticket};
 use crate::shard::offline::restored::readable;
 use crate::shard::turn::Effect;
 use crate::shard::{Shard, Timer};

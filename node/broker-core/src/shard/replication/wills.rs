@@ -5,14 +5,16 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::{KeptWill, WILL_ISOLATED_WAIT};
 use verge_model::{ClientKey, MessageId, NodeKey, Now};
 use verge_mqtt_proto::ReasonCode;
 use verge_mqtt_proto::session::Will;
 
 use crate::ledger::Settled;
+use crate::mail::HubMail;
 use crate::shard::Shard;
-use crate::shard::api::{HubMail, Output, SessionNo};
+use crate::shard::api::Output;
 use crate::shard::session::Session;
 use crate::shard::session::will::SessionWill;
 use crate::shard::turn::Effect;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use verge_access::password::scram::METHOD;
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_model::Now;
 use verge_model::wire::{DROPPED, TOKEN};
@@ -16,7 +17,7 @@ use crate::shard::Shard;
 use crate::shard::access::authenticate::Authentication;
 use crate::shard::access::publish_limits::Meter;
 use crate::shard::access::session_key::note_realm;
-use crate::shard::api::{ConnId, Output, SessionNo};
+use crate::shard::api::{ConnId, Output};
 use crate::shard::connection::Phase;
 use crate::shard::handover::roaming_token;
 use crate::shard::handover::unreachable::WITHOUT_OWNER;

@@ -15,18 +15,20 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::report::logged;
 use verge_mesh_proto::SessionName;
 use verge_mesh_proto::crdt::sessions::{FragmentState, RegistryEntry};
-use verge_model::internal::hash::{SPLIT_MIX_STEP, avalanche};
+use verge_model::hash::{SPLIT_MIX_STEP, avalanche};
 use verge_model::wire::TOKEN;
 use verge_model::{Claim, ClientKey, Millis, Now};
 use verge_mqtt_proto::session::{StreamTag, Will};
 use verge_mqtt_proto::{Connect, OwnedPublishProperties, ReasonCode, TopicName};
 use verge_storage::StoreError;
 
+use crate::mail::HubMail;
 use crate::parked::Counted;
-use crate::shard::access::authorize::logged;
-use crate::shard::api::{ConnId, HubMail, Output, SessionNo, Side};
+use crate::shard::api::{ConnId, Output, Side};
 use crate::shard::connection::{Conn, Phase};
 use crate::shard::handover::roaming_token;
 use crate::shard::registry::update::Replica;
@@ -151,8 +153,8 @@ impl Shard {
             let client_id: Arc<str> = format!("verge-{:016x}", avalanche(self.seed)).into();
             let key =
                 ClientKey { principal: Arc::clone(principal), client_id: Arc::clone(&client_id) };
-            let here =
-                crate::shard::api::ShardIndex::of(&key, self.config.count) == self.config.index;
+            let here = verge_broker_types::ids::ShardIndex::of(&key, self.config.count)
+                == self.config.index;
             if here && self.open_of(&key).is_none() {
                 return client_id;
             }

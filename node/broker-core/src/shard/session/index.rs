@@ -6,10 +6,10 @@
 use std::hash::BuildHasher;
 
 use rustc_hash::FxBuildHasher;
+use verge_broker_types::ids::SessionNo;
 use verge_model::ClientKey;
 
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::session::Session;
 use crate::spread::{Numbers, Spread};
 

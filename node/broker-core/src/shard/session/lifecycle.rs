@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Claim, ClientKey, Now};
 use verge_mqtt_proto::session::StreamTag;
 use verge_mqtt_proto::{Disconnect, ReasonCode};
@@ -9,7 +10,7 @@ use verge_storage::Promise;
 
 use crate::debts;
 use crate::ledger::Settled;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 use crate::shard::connection::Phase;
 use crate::shard::handover::last_values::{self, Check};
 use crate::shard::queue::cleanup::Cleanup;

@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustc_hash::FxHashSet;
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::handover::Cursor;
 use verge_model::{Claim, ClientKey, MessageId, Millis, Now, UnixMillis};
 use verge_mqtt_proto::session::{Inbound, OrderKey, StreamTag};
@@ -43,7 +44,7 @@ use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::Batch;
 use verge_storage::record::{SessionRecord, SessionState};
 
-use crate::shard::api::{ConnId, SessionNo, ShardConfig};
+use crate::shard::api::{ConnId, ShardConfig};
 use crate::shard::connection::streams::session::SessionStreams;
 pub(crate) use crate::shard::handover::sealed::Sealed;
 use crate::shard::handover::state::Moving;

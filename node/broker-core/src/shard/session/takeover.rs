@@ -9,11 +9,12 @@
 use std::collections::VecDeque;
 
 use rustc_hash::FxHashMap;
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::handover::Refusal;
 use verge_model::{Claim, ClientKey, NodeKey, Now};
 
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, Output, SessionNo};
+use crate::shard::api::{ConnId, Output};
 use crate::shard::session::connect::PendingConnect;
 
 /// How many wait for one connection. With one more the first goes on, whatever is unread.

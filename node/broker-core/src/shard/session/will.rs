@@ -2,11 +2,12 @@
 
 use std::ops::Deref;
 
+use verge_broker_types::message::BadRecord;
 use verge_model::MessageId;
 use verge_mqtt_proto::session::Will;
 use verge_storage::record::WillRecord;
 
-use crate::record::{BadRecord, will_and_origin_from_record, will_to_record};
+use crate::record::{will_and_origin_from_record, will_to_record};
 use crate::shard::access::provenance::Provenance;
 
 #[derive(Debug)]

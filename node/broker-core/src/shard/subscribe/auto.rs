@@ -1,5 +1,6 @@
 //! Automatic subscriptions, which every client gets when it connects.
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
 use verge_mqtt_proto::{RetainHandling, TopicFilter};
@@ -8,7 +9,7 @@ use super::selecting::{self, Slot};
 use crate::extension::counts::Counted;
 use crate::selection::Request;
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 
 impl Shard {
     /// Gives a session the configured subscriptions it does not have. One that it has, from an

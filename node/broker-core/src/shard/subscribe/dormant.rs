@@ -4,13 +4,13 @@
 //! A row marks each such subscription, for a restart.
 
 use rustc_hash::FxHashSet;
+use verge_broker_types::ids::SessionNo;
 use verge_mqtt_proto::TopicFilter;
-use verge_storage::internal::meta::DORMANT;
 use verge_storage::key::KeyBuf;
+use verge_storage::meta::DORMANT;
 use verge_storage::{Batch, Family, Op, Store};
 
 use crate::router::parts::FilterParts;
-use crate::shard::api::SessionNo;
 
 /// After so many arrivals those are forgotten whose subscriptions have all come.
 const PRUNED_EVERY: usize = 1_024;

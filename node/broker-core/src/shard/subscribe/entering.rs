@@ -1,5 +1,6 @@
 //! Sends a `$near` subscriber the retained messages that its circle has reached.
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Circle, Now};
 use verge_mqtt_proto::RetainHandling;
 use verge_mqtt_proto::session::StreamTag;
@@ -7,7 +8,7 @@ use verge_mqtt_proto::session::StreamTag;
 use crate::router::narrow::Narrow;
 use crate::router::parts::FilterParts;
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 
 /// A search reads all that a filter matches, so the next waits until the client has moved so far.
 const SEARCH_STEP_M: u32 = 20;

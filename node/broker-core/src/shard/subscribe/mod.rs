@@ -32,8 +32,13 @@ pub(super) mod retained;
 mod routes;
 pub(super) mod selecting;
 
+use std::borrow::Cow;
+use std::num::NonZeroU32;
+
 use bytes::BytesMut;
-use verge_mesh_proto::internal::Unsubscribed;
+use verge_broker_types::filter::{EXCLUSIVE_PREFIX, NEAR_PREFIX};
+use verge_broker_types::ids::SessionNo;
+use verge_mesh_proto::Unsubscribed;
 use verge_model::{Mutation, Now};
 use verge_mqtt_proto::packet::ack::ResponseProperties;
 use verge_mqtt_proto::packet::suback::ReasonCodes;
@@ -43,16 +48,13 @@ use verge_mqtt_proto::{
     TopicFilter, Unsuback, Unsubscribe,
 };
 
-use std::borrow::Cow;
-use std::num::NonZeroU32;
-
 use self::selecting::Slot;
 use crate::extension::counts::Counted;
-use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts, NEAR_PREFIX};
+use crate::router::parts::FilterParts;
 use crate::selection::Request;
 use crate::shard::Shard;
 use crate::shard::access::consent::{self, Subject};
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 use crate::shard::connection::reason_strings;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::connection::streams::unsubscribed;

@@ -3,6 +3,8 @@
 
 use std::cmp::Reverse;
 
+use verge_broker_types::filter::NEAR_PREFIX;
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Circle, ClientKey, Millis, Now, Point};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
@@ -12,9 +14,8 @@ use verge_warnings::replay::{Occasion, Search};
 use super::needs;
 use crate::retained::RetainedValue;
 use crate::router::narrow::{Narrow, Whence};
-use crate::router::parts::NEAR_PREFIX;
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 use crate::shard::turn::timers::{Timer, Timers};
 use crate::shared::NodeShared;
 

@@ -2,16 +2,17 @@
 //! lack the position for their `$near` subscriptions.
 
 use rustc_hash::{FxHashMap, FxHashSet};
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Circle, Now, Point};
 use verge_mqtt_proto::TopicFilter;
 
-use crate::mail::{ShardAction, ToHub};
+use crate::mail::HubMail;
 use crate::places::Places;
 use crate::places::coverage::{Covered, cell_of, encloses};
 use crate::router::narrow::Narrow;
 use crate::router::parts::FilterParts;
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::{ConnId, Output};
 
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Needs {
@@ -113,7 +114,7 @@ pub(super) fn moved(shard: &mut Shard, id: ConnId, at: Point) {
     let before = std::mem::replace(&mut need.around, next);
     if before != next && exchange(before.into_iter().flatten(), next.into_iter().flatten(), places)
     {
-        shard.turn.outputs.push_back(ShardAction::Hub(ToHub::Coverage));
+        shard.turn.outputs.push_back(Output::Hub(HubMail::Coverage));
     }
     shard.needs.keep(id, need);
 }
@@ -157,7 +158,7 @@ fn review(shard: &mut Shard, id: ConnId, now: Now) {
     }
     let circles = |it: &Need| Vec::from_iter(it.around.iter().flatten().chain(&it.fixed).copied());
     if exchange(circles(&before), circles(&need), places) {
-        shard.turn.outputs.push_back(ShardAction::Hub(ToHub::Coverage));
+        shard.turn.outputs.push_back(Output::Hub(HubMail::Coverage));
     }
     shard.needs.keep(id, need);
 }

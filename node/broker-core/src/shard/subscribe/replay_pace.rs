@@ -4,13 +4,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use smallvec::SmallVec;
+use verge_broker_types::ids::SessionNo;
 use verge_model::{MessageId, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Stored, StreamTag};
 use verge_mqtt_proto::{QoS, TopicFilter, TopicName};
 
 use super::retained::REPLAYED_AT_ONCE_MAX;
-use crate::shard::api::{ConnId, Delivery, Output, SessionNo};
+use crate::shard::api::{ConnId, Delivery, Output};
 use crate::shard::{Shard, Timer};
 
 /// For each this many, a millisecond: a shard queues ten times as many, so that most of its time is

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Now, Point};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Stored, StreamTag, Subscription};
@@ -26,11 +27,11 @@ use verge_warnings::replay::{Occasion, Search};
 
 use super::nearby;
 use crate::debts::{delete_delivery, put_delivery};
-use crate::mail::{ShardAction, ToHub};
+use crate::mail::HubMail;
 use crate::retained::{Page, RetainedValue};
 use crate::router::narrow::Narrow;
 use crate::router::parts::FilterParts;
-use crate::shard::api::{Delivery, SessionNo};
+use crate::shard::api::{Delivery, Output};
 use crate::shard::turn::Effect;
 use crate::shard::{Shard, Timer};
 use crate::subscribers::Withheld;
@@ -135,9 +136,7 @@ impl Shard {
     ) -> usize {
         if self.shared.leaves.is_leaf() {
             let filters = subscriptions.iter().map(|(filter, _)| filter.clone()).collect();
-            self.turn
-                .outputs
-                .push_back(ShardAction::Hub(ToHub::Subscribed { session: no, filters }));
+            self.turn.outputs.push_back(Output::Hub(HubMail::Subscribed { session: no, filters }));
         }
         let mut records =
             vec![

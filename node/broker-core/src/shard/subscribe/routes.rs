@@ -1,14 +1,16 @@
 //! Puts a session's subscriptions into the router or takes them out, and tells other nodes of changed routes.
 
+use verge_broker_types::filter::{EXCLUSIVE_PREFIX, NEAR_PREFIX};
+use verge_broker_types::ids::SessionNo;
 use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
 
 use super::{dormant, needs};
 use crate::extension::exclusive::Claim;
-use crate::mail::{ShardAction, ToHub};
-use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts, NEAR_PREFIX};
+use crate::mail::HubMail;
+use crate::router::parts::FilterParts;
 use crate::shard::Shard;
-use crate::shard::api::{HubMail, Output, SessionNo};
+use crate::shard::api::Output;
 use crate::shard::workers::membership;
 
 impl Shard {
@@ -63,7 +65,7 @@ impl Shard {
             && let Some(claim) = self.shared.extensions.exclusive.release(sole, no)
             && self.config.mesh
         {
-            self.turn.outputs.push_back(ShardAction::Hub(ToHub::Claim(claim)));
+            self.turn.outputs.push_back(Output::Hub(HubMail::Claim(claim)));
         }
         if self.shared.work.is_on() && filter.share().is_some() {
             membership::review_later(self, no);
@@ -127,7 +129,7 @@ pub(super) fn claim(shard: &mut Shard, no: SessionNo, filter: &str) -> bool {
     let claim = Claim { filter: filter.into(), client: session.client.shard_hash() };
     let holds = shard.shared.extensions.exclusive.claim(&claim, no);
     if holds && shard.config.mesh {
-        shard.turn.outputs.push_back(ShardAction::Hub(ToHub::Claim(claim)));
+        shard.turn.outputs.push_back(Output::Hub(HubMail::Claim(claim)));
     }
     holds
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::crdt::sessions::SubscriptionEntry;
-use verge_mesh_proto::internal::SelectorEntry;
-use verge_mesh_proto::{ENTRY_BYTES_MAX, ENTRY_SUBSCRIPTIONS_MAX};
+use verge_mesh_proto::{ENTRY_BYTES_MAX, ENTRY_SUBSCRIPTIONS_MAX, SelectorEntry};
 use verge_model::Now;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
@@ -15,7 +15,6 @@ use verge_storage::{Batch, StoreError};
 use crate::router::parts::FilterParts;
 use crate::selection::{Selection, Selector, VARIANTS_MAX, Variant, stored};
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::session::Session;
 use crate::shared::NodeShared;
 

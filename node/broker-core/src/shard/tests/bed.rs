@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use verge_broker_types::ids::ShardIndex;
+use verge_broker_types::message::message_to_record;
+use verge_broker_types::options::Copying;
 use verge_model::{Class, ClientKey, Hlc, MessageId, Millis, NodeId, NodeKey, Now, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Held;
@@ -13,15 +16,14 @@ use verge_storage::memory::{Crash, MemoryDisk};
 use verge_storage::{Batch, MemoryStore, Promise, Store, StoreError};
 
 use super::client::{Client, Who, read, read_words};
-use crate::copies::Copying;
 use crate::ledger::LedgerSnapshot;
-use crate::mail::{ShardAction, ToShard};
+use crate::mail::{HubMail, Mail};
 use crate::planner::Planner;
-use crate::record::{message_from_afar, message_to_record};
+use crate::record::message_from_afar;
 use crate::router::{ForwardTargets, Origin};
 use crate::shard::api::{
-    Answer, ConnId, ConnectionInfo, HubMail, Mail, Output, Query, QueuePage, ShardConfig,
-    ShardIndex, SteeringTerms, StreamNo, Terms, Ticket,
+    Answer, ConnId, ConnectionInfo, Output, Query, QueuePage, ShardConfig, SteeringTerms, StreamNo,
+    Terms, Ticket,
 };
 use crate::shard::tests::connection::streams::StreamWire;
 use crate::shard::tests::queue::prefetch::Reads;
@@ -42,7 +44,7 @@ pub(super) struct Bed {
     /// Whether batches are committed as soon as they are handed out.
     pub(super) commits: bool,
     pub(super) uncommitted: VecDeque<(usize, Ticket, Batch, Promise)>,
-    mail: VecDeque<(ShardIndex, ToShard)>,
+    mail: VecDeque<(ShardIndex, Mail)>,
     /// Whether pages of queues come when [`Bed::pages_come`] says so, and those that were read.
     pub(super) pages_wait: bool,
     pages: Vec<(usize, QueuePage)>,
@@ -309,7 +311,7 @@ impl Bed {
         targets: &ForwardTargets,
     ) {
         let deliveries = self.plan_forward(seq, topic, payload, targets);
-        self.mail.extend(deliveries.into_iter().map(|(to, mail)| (to, ToShard::Released(mail))));
+        self.mail.extend(deliveries);
         self.settle();
     }
 
@@ -457,7 +459,7 @@ impl Bed {
             }
             while let Some((to, mail)) = self.mail.pop_front() {
                 let now = self.clock();
-                self.shards[usize::from(to.0)].receive(mail, now);
+                self.shards[usize::from(to.0)].handle_mail(mail, now);
                 again = true;
             }
             if !again {
@@ -478,26 +480,8 @@ impl Bed {
         self.shards[index].handle_more(now);
         let mut again = self.shards[index].has_more();
         self.shards[index].end_turn(now);
-        while let Some(action) = self.shards[index].poll_action() {
+        while let Some(output) = self.shards[index].poll_output() {
             again = true;
-            let output = match action {
-                ShardAction::Released(output) => output,
-                ShardAction::Mail(to, mail) => {
-                    self.mail.push_back((to, mail));
-                    continue;
-                }
-                // As a node without an arbiter answers.
-                ShardAction::Hub(crate::mail::ToHub::Exclusive(request)) => {
-                    let crate::hub::exclusive::Request { ticket, client, filters } = *request;
-                    let are_served = vec![true; filters.len()];
-                    let answer = crate::leases::frame::Answer { ticket, client, are_served };
-                    let to = ShardIndex(u16::try_from(index).unwrap());
-                    self.mail.push_back((to, ToShard::Exclusive(Box::new(answer))));
-                    continue;
-                }
-                // The bed has no work queues.
-                ShardAction::Hub(_) => continue,
-            };
             match output {
                 Output::Commit { ticket, batch, promise } => {
                     if self.commits {
@@ -506,7 +490,15 @@ impl Bed {
                         self.uncommitted.push_back((index, ticket, batch, promise));
                     }
                 }
-                Output::Mail { to, mail } => self.mail.push_back((to, ToShard::Released(mail))),
+                Output::Mail { to, mail } => self.mail.push_back((to, mail)),
+                // As a node without an arbiter answers.
+                Output::Hub(crate::mail::HubMail::Exclusive(request)) => {
+                    let crate::hub::exclusive::Request { ticket, client, filters } = *request;
+                    let are_served = vec![true; filters.len()];
+                    let answer = crate::leases::frame::Answer { ticket, client, are_served };
+                    let to = ShardIndex(u16::try_from(index).unwrap());
+                    self.mail.push_back((to, Mail::Exclusive(Box::new(answer))));
+                }
                 Output::Hub(mail) => self.hub.push_back((index, mail)),
                 Output::Feed(conn) => self.feed(conn),
                 Output::Storing(_) => {}
@@ -522,10 +514,7 @@ impl Bed {
                     let authn = self.terms.authn.as_ref().unwrap();
                     let verdict = authn.check_password(&check, now.mono);
                     let to = ShardIndex(u16::try_from(index).unwrap());
-                    self.mail.push_back((
-                        to,
-                        ToShard::Released(Mail::PasswordChecked { conn, verdict }),
-                    ));
+                    self.mail.push_back((to, Mail::PasswordChecked { conn, verdict }));
                 }
                 Output::ReadQueue(read) if self.pages_wait => {
                     self.pages.push((index, read.perform()));

@@ -7,8 +7,9 @@ use verge_mqtt_proto::TopicName;
 use super::bed::Bed;
 use super::client::{post, v4, v5, want};
 use super::mesh::Mesh;
+use crate::mail::Mail;
 use crate::retained::RetainedLimits;
-use crate::shard::api::{Mail, NodeMessage, Terms};
+use crate::shard::api::{NodeMessage, Terms};
 
 #[test]
 fn security_a_session_has_so_many_subscriptions_and_no_more() {

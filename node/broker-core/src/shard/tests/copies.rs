@@ -1,5 +1,6 @@
 //! Second copies of sessions: what the buddy has, who asks for it, and what waits for it.
 
+use verge_broker_types::options::Copying;
 use verge_model::Class;
 use verge_mqtt_proto::AckKind;
 use verge_storage::key::{CopiedLog, Key as _, KeyRange, LinkInKey};
@@ -10,9 +11,10 @@ use super::bed::Bed;
 use super::client::{Client, post, v5, want};
 use super::mesh::Mesh;
 use super::waits::keep;
-use crate::copies::{Copying, Elsewhere, record};
+use crate::copies::{Elsewhere, record};
+use crate::mail::{HubMail, Mail};
 use crate::router::ForwardTargets;
-use crate::shard::api::{Answered, CopyMail, CopySaid, HubMail, Mail};
+use crate::shard::api::{Answered, CopyMail, CopySaid};
 
 /// The node that dies, the one its clients go to, the buddy of the first, and one more.
 const OLD: usize = 0;
@@ -285,11 +287,14 @@ fn a_new_buddy_is_told_what_there_was_and_what_ends_ends_there() {
     let buddy = mesh.nodes[BUDDY].id.key();
     mesh.nodes[OLD].shared.copies.set_buddy(Some(buddy));
     mesh.nodes[OLD].hub.clear();
-    let filled = HubMail::Copy(CopySaid::Filled(buddy));
     let now = &mut mesh.nodes[OLD];
     now.mail(0, Mail::Copy(CopyMail::Fill(buddy)));
     now.wait(std::time::Duration::from_millis(100));
-    assert!(now.hub.iter().any(|(_, mail)| format!("{mail:?}") == format!("{filled:?}")));
+    assert!(
+        now.hub.iter().any(
+            |(_, mail)| matches!(mail, HubMail::Copy(CopySaid::Filled(node)) if *node == buddy)
+        )
+    );
     mirror(&mesh);
     let rows = mesh.nodes[BUDDY].store.scan(Family::Copy, &KeyRange::all(), 1_000).unwrap().rows;
     let headers = rows.iter().filter(|(_, value)| SessionRecord::decode(value).is_ok()).count();

@@ -1,16 +1,17 @@
 //! What goes beyond the standard: exclusive filters, rewritten topics, configured subscriptions.
 
+use verge_broker_types::auto_subscribe::AutoSubscription;
+use verge_broker_types::events::{EventKind, EventSettings};
+use verge_broker_types::rewrite::{RewriteAction, RewriteRule, Rewrites};
 use verge_mqtt_proto::session::Subscription;
 use verge_mqtt_proto::{QoS, ReasonCode, TopicFilter};
 
 use super::bed::Bed;
 use super::client::{post, v4, v5, want};
 use crate::extension::counts::Counted;
-use crate::extension::{
-    AutoSubscription, DelayedBounds, EventKind, EventSettings, Extensions, RewriteAction,
-    RewriteRule, Rewrites,
-};
-use crate::shard::api::{HubMail, Mail, NodeMessage};
+use crate::extension::{DelayedBounds, Extensions};
+use crate::mail::{HubMail, Mail};
+use crate::shard::api::NodeMessage;
 use crate::shared::NodeShared;
 
 #[test]

@@ -7,7 +7,8 @@ use verge_mqtt_proto::{Packet, ProtocolVersion, ReasonCode, decode};
 
 use super::bed::Bed;
 use super::client::{Client, post, v4, v5, want};
-use crate::shard::api::{Mail, Terms};
+use crate::mail::Mail;
+use crate::shard::api::Terms;
 
 #[test]
 fn retained_messages_may_be_unavailable_mqtt_3_2_2_13_mqtt_3_2_2_14() {

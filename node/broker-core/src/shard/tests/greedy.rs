@@ -1,10 +1,10 @@
 //! Clients that ask for more than their share of time or memory: others do not wait for them.
 
 use bytes::BytesMut;
+use verge_broker_types::memory::Memory;
 
 use super::bed::Bed;
 use super::client::{post, v4, v5, want};
-use crate::memory::Memory;
 
 /// Publications to topics that meet many filters of many levels come one by one where they must.
 #[test]

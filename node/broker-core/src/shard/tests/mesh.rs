@@ -3,14 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use verge_broker_types::options::Copying;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::handover::HandoverFrame;
 use verge_mesh_proto::{RouteHead, SessionName};
 use verge_model::ClientKey;
 
 use super::bed::Bed;
-use crate::copies::Copying;
-use crate::shard::api::{Answered, CopySaid, HubMail, Mail};
+use crate::mail::{HubMail, Mail};
+use crate::shard::api::{Answered, CopySaid};
 
 pub(super) struct Mesh {
     pub(super) nodes: Vec<Bed>,
@@ -159,6 +160,7 @@ impl Mesh {
         self.settle();
     }
 
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other mail is of no interest here")]
     pub(super) fn settle(&mut self) {
         while let Some(node) = self.nodes.iter().position(|node| !node.hub.is_empty()) {
             let (shard, mail) = self.nodes[node].hub.pop_front().unwrap();
@@ -214,12 +216,7 @@ impl Mesh {
                     }
                 }
                 HubMail::Copy(said) => self.copies.push((node, said)),
-                HubMail::AddRoute(_)
-                | HubMail::RemoveRoute(_)
-                | HubMail::Trail { .. }
-                | HubMail::Barrier
-                | HubMail::Will(_)
-                | HubMail::Transient { .. } => {}
+                _ => {}
             }
             self.answer_flushes();
         }

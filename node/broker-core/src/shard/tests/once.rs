@@ -1,14 +1,15 @@
 //! QoS 2 where a move meets another move, or the end of a node.
 
+use verge_broker_types::options::Copying;
 use verge_mqtt_proto::AckKind;
 
 use super::bed::Bed;
 use super::client::{Client, post, v5, want};
 use super::handover::moves::subscribed;
 use super::mesh::Mesh;
-use crate::copies::Copying;
+use crate::mail::Mail;
 use crate::router::ForwardTargets;
-use crate::shard::api::{CopyMail, CopySaid, Mail};
+use crate::shard::api::{CopyMail, CopySaid};
 
 #[test]
 fn a_publish_is_not_taken_again_after_a_node_that_its_client_only_passed() {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use verge_broker_types::queue::{QueuePolicy, QueueSettings};
 use verge_mqtt_proto::AckKind;
 
 use super::bed::Bed;
 use super::client::{Client, post, v5, want};
-use crate::extension::{Extensions, QueuePolicy, QueueSettings};
+use crate::extension::Extensions;
 use crate::ledger::DropReason;
 use crate::shard::api::QUEUE_READS_MAX;
 

@@ -12,8 +12,9 @@ use verge_storage::{Batch, Family, Op, Store, StoreRows as _};
 use super::bed::{Bed, LIMIT};
 use super::client::{Client, post, v5, want};
 use super::mesh::Mesh;
+use crate::mail::Mail;
 use crate::parked::Counted;
-use crate::shard::api::{Answer, Mail, Query};
+use crate::shard::api::{Answer, Query};
 
 const SECOND: Duration = Duration::from_secs(1);
 

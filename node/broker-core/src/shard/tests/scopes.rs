@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use verge_broker_types::scope::Scope;
 use verge_model::{Class, Extent, NodeKey, Reach};
 use verge_mqtt_proto::TopicFilter;
 use verge_storage::{LogKey, Store as _};
@@ -11,7 +12,7 @@ use super::client::{post, v4, v5, want};
 use super::mesh::Mesh;
 use crate::places::Place;
 use crate::record::ForwardRecord;
-use crate::topic_policy::{Scope, TopicRule, TopicRules};
+use crate::topic_policy::{TopicRule, TopicRules};
 
 const HERE: &[(&str, &str)] = &[("verge-position", "48.0001,11.5")];
 const THERE: &[(&str, &str)] = &[("verge-position", "48.1,11.5")];

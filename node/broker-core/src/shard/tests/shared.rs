@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use verge_broker_types::strategy::{Redeliver, SharedSettings};
 use verge_model::NodeKey;
 use verge_mqtt_proto::{AckKind, ReasonCode, TopicFilter};
 use verge_storage::LogKey;
@@ -11,7 +12,7 @@ use super::client::{Client, post, v5, want};
 use super::mesh::Mesh;
 use crate::ledger::DropReason;
 use crate::record::ForwardRecord;
-use crate::router::{ForwardTargets, Redeliver, SharedSettings};
+use crate::router::ForwardTargets;
 
 /// The first member goes by the first turn.
 fn two_members(bed: &mut Bed) -> (Client, Client, Client) {

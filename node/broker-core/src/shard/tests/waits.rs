@@ -1,10 +1,11 @@
 //! Messages that wait in a node's log for another.
 
+use verge_broker_types::message::message_to_record;
 use verge_model::{Class, Extent, NodeKey};
 use verge_storage::{Batch, LogKey, Store};
 
 use super::bed::far_message;
-use crate::record::{ForwardRecord, message_to_record};
+use crate::record::ForwardRecord;
 use crate::router::ForwardTargets;
 
 /// A node has accepted messages for another, which has not taken them: topics and payloads.

@@ -11,7 +11,8 @@ use verge_storage::record::WillRecord;
 use super::bed::Bed;
 use super::client::{Client, v4, v5, want};
 use super::mesh::Mesh;
-use crate::shard::api::{HubMail, Mail, WillMail, WillSaid};
+use crate::mail::{HubMail, Mail};
+use crate::shard::api::{WillMail, WillSaid};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -125,6 +126,7 @@ pub(super) fn watch(bed: &mut Bed) -> Client {
 }
 
 /// What the node said of Wills since the last look.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other mail is of no interest here")]
 pub(super) fn said(bed: &mut Bed) -> Vec<String> {
     let said = std::mem::take(&mut bed.hub).into_iter().filter_map(|(_, mail)| match mail {
         HubMail::Will(WillSaid::Keep { client, will }) => {
@@ -136,18 +138,7 @@ pub(super) fn said(bed: &mut Bed) -> Vec<String> {
         }
         HubMail::Will(WillSaid::Held { client, .. }) => Some(format!("held {}", client.client_id)),
         HubMail::Will(WillSaid::Published(id)) => Some(format!("published {}", id.is_will())),
-        HubMail::AddRoute(_)
-        | HubMail::RemoveRoute(_)
-        | HubMail::PutRegistry { .. }
-        | HubMail::Begun(_)
-        | HubMail::Lookup { .. }
-        | HubMail::Handover { .. }
-        | HubMail::Transient { .. }
-        | HubMail::RouteHead { .. }
-        | HubMail::Flush { .. }
-        | HubMail::Copy(_)
-        | HubMail::Trail { .. }
-        | HubMail::Barrier => None,
+        _ => None,
     });
     said.collect()
 }

@@ -9,7 +9,8 @@ use verge_storage::StoreRows as _;
 use super::bed::Bed;
 use super::client::v5;
 use super::will::{said, watch};
-use crate::shard::api::{HubMail, Mail, WillMail, WillSaid};
+use crate::mail::{HubMail, Mail};
+use crate::shard::api::{WillMail, WillSaid};
 
 #[test]
 fn a_recovered_will_is_published_when_the_hub_decides_and_only_once() {

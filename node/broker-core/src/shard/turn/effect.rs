@@ -1,6 +1,7 @@
 //! What waits for the commit of a turn's batch.
 
 use bytes::Bytes;
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::TrailFrame;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_model::{Claim, ClientKey, MessageId, NodeKey};
@@ -8,7 +9,7 @@ use verge_mqtt_proto::{AckKind, PacketId, ReasonCode};
 
 use super::publish_order::Behind;
 use crate::planner::Deliveries;
-use crate::shard::api::{ConnId, Delivery, SessionNo};
+use crate::shard::api::{ConnId, Delivery};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::publish::delayed::DelayedMessage;
 use crate::shard::publish::early::Previews;

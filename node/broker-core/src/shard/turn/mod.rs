@@ -36,6 +36,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use verge_broker_types::ids::ShardIndex;
 use verge_model::{Incarnation, Millis, Mutation};
 use verge_storage::{Batch, Promise};
 
@@ -43,11 +44,9 @@ pub(in crate::shard) use self::effect::Effect;
 use self::patience::Patience;
 use self::uncommitted::Uncommitted;
 use crate::copies::{Copies, Elsewhere};
-use crate::mail::{Actions, ShardAction, ToShard};
+use crate::mail::Mail;
 use crate::router::Matches;
-use crate::shard::api::{
-    ConnId, Delivery, Mail, Output, ShardConfig, ShardIndex, SoFar, StreamNo, Ticket,
-};
+use crate::shard::api::{ConnId, Delivery, Output, ShardConfig, SoFar, StreamNo, Ticket};
 use crate::shard::connection::Conn;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::persist_ids::Marks;
@@ -177,7 +176,7 @@ pub(in crate::shard) struct Turn {
     message_bytes: usize,
     /// Streams with bytes that are for the next turn, since this one is full.
     next: Vec<Via>,
-    pub(in crate::shard) outputs: Actions<ShardAction>,
+    pub(in crate::shard) outputs: VecDeque<Output>,
     pub(in crate::shard) dirty: Dirty<ConnId>,
     pub(in crate::shard) dirty_streams: Dirty<Via>,
     /// Handover frames of this node to itself.
@@ -217,7 +216,7 @@ impl Turn {
             mailed_max: (config.queue_messages_max / MAILED_PART).clamp(1, MAILED_MAX),
             message_bytes: (config.queue_bytes_max / config.queue_messages_max.max(1)).max(1),
             next: Vec::new(),
-            outputs: Actions::new(),
+            outputs: VecDeque::new(),
             dirty: Dirty::new(),
             dirty_streams: Dirty::new(),
             loopback: VecDeque::new(),
@@ -461,8 +460,8 @@ impl Turn {
                 self.outputs.push_back(Output::Mail { to: ShardIndex(index), mail });
             }
             if !previews.is_empty() {
-                let mail = ToShard::Previews(std::mem::take(previews));
-                self.outputs.push_back(ShardAction::Mail(ShardIndex(index), mail));
+                let mail = Mail::Previews(std::mem::take(previews));
+                self.outputs.push_back(Output::Mail { to: ShardIndex(index), mail });
             }
         }
     }

@@ -6,8 +6,7 @@
 use std::collections::VecDeque;
 
 use rustc_hash::FxHashMap;
-
-use crate::shard::api::SessionNo;
+use verge_broker_types::ids::SessionNo;
 
 /// Most deliveries held for a session. Beyond that they pass, since its queue's limits do not apply here.
 const HELD_MAX: usize = 1_024;

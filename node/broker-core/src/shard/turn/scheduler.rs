@@ -17,10 +17,11 @@
 
 use std::collections::VecDeque;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Millis, Now};
 
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 use crate::shard::turn::{SEARCHED_BESIDE_SPARSE_MAX, SEARCHED_MAX, SETTLED_MAX};
 
 /// Messages that are sent in one turn for those that are behind; each is about a

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Millis;
 
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 use crate::shard::turn::deadline::Due;
 
 /// What a timer stands for.

@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rustc_hash::FxHashMap;
+use verge_broker_types::ids::SessionNo;
 
-use crate::shard::api::{SessionNo, Ticket};
+use crate::shard::api::Ticket;
 
 /// The shards together may have this part of a queue uncommitted.
 const QUEUE_PART: usize = 4;

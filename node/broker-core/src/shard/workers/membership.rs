@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::session::StreamTag;
@@ -15,7 +16,7 @@ use super::{Client, Worker, send, tell_hub};
 use crate::catch_up::Freshness;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 use crate::shard::turn::Effect;
 use crate::work_queues::QueueMail;
 
@@ -135,7 +136,7 @@ Some((filter.clone(), group, *options))
         match check.unwrap_or(Check::Allow) {
             Check::Allow => {
                 if shard.add_subscription(no, StreamTag::CONTROL, &group, options, now).is_ok() {
-                    let subscription = crate::shard::api::logged(filter.as_str());
+                    let subscription = verge_broker_types::report::logged(filter.as_str());
                     tracing::warn!(
                         subscription,
                         "an earlier $queue subscription now joins a work queue"
@@ -171,7 +172,7 @@ fn queue_group(shard: &Shard, conn: ConnId, asked: &TopicFilter) -> Option<Topic
     let queue = shard.shared.work.named(rest.split('/').next()?)?;
     let joins = names(asked, &queue.queue_group, mountpoint);
     if !joins {
-        let (queue, filter) = (&*queue.name, crate::shard::api::logged(rest));
+        let (queue, filter) = (&*queue.name, verge_broker_types::report::logged(rest));
         tracing::warn!(
             queue,
             filter,

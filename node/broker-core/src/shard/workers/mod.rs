@@ -18,14 +18,15 @@ pub(super) mod send;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_model::{Millis, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{PacketId, ReasonCode};
 use verge_queues::{Declared, Failure, Lease, Outcome, WorkerId};
 
-use crate::mail::{ShardAction, ToHub};
+use crate::mail::HubMail;
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, SessionNo, ShardIndex};
+use crate::shard::api::{ConnId, Output};
 use crate::shard::turn::Turn;
 use crate::shard::turn::deadline::Due;
 use crate::work_queues::QueueMail;
@@ -119,7 +120,7 @@ impl Worker {
 }
 
 pub(super) fn tell_hub(mail: QueueMail, turn: &mut Turn) {
-    turn.outputs.push_back(ShardAction::Hub(ToHub::Queues(mail)));
+    turn.outputs.push_back(Output::Hub(HubMail::Queues(mail)));
 }
 
 /// Takes a PUBACK; false if it is not for a queue's message.

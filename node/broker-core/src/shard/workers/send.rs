@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::message::message_from_record;
 use verge_model::{Millis, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::packet::publish::OwnedPublishProperties;
@@ -10,10 +12,9 @@ use verge_mqtt_proto::{PacketId, PublishParts, QoS, ReasonCode};
 use verge_queues::{Declared, Failure, Offer, Outcome};
 
 use super::{connection_ended, membership, tell_hub};
-use crate::record::message_from_record;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::ConnId;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::write_publish;
 use crate::shard::delivery::pacing::Load;

@@ -59,7 +59,7 @@ impl Writer {
             Failure::At(faults) => (faults.are_rejected, faults.examined != usize::MAX),
             Failure::Rejected(_) => (true, true),
             Failure::Refused(_) => (false, true),
-            Failure::Unavailable(_) | Failure::Broken(_) | Failure::Late(_) | _ => (false, false),
+            Failure::Unavailable(_) | Failure::Broken(_) | Failure::Late(_) => (false, false),
         };
         if !needs_context || failed == 1 || self.store.savepoints().is_none() {
             return self.search(rows, failed, failure).await;

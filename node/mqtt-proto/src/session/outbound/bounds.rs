@@ -31,7 +31,6 @@ impl Outbound {
     }
 
     /// The same for an entry that has a row, keeping only its place in memory.
-    #[doc(hidden)]
     pub fn enqueue_stored(&mut self, entry: &Entry) {
         debug_assert!(entry.stored.is_stored());
         self.away_tags.note(entry);
@@ -64,7 +63,6 @@ impl Outbound {
     }
 
     /// The same under other limits.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_displace_within(&self, limits: OutboundLimits, class: Class, bytes: usize) -> bool {
         let OutboundLimits { messages_max, bytes_max } = limits;

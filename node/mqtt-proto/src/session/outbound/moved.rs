@@ -89,7 +89,6 @@ impl Outbound {
     }
 
     /// The same, also if the PUBLISH has been sent again: that connection may be dead, and the next must not get it.
-    #[doc(hidden)]
     pub fn release_received(&mut self, id: PacketId, message: MessageId) -> Option<&Entry> {
         let inflight = self.inflight.get_mut(id)?;
         if inflight.state != InflightState::Published || inflight.entry.name() != message {
@@ -128,7 +127,6 @@ impl Outbound {
     }
 
     /// Messages in flight at QoS 2 for which no PUBREC has come, with their packet ids.
-    #[doc(hidden)]
     pub fn unreceived(&self) -> impl Iterator<Item = (MessageId, PacketId)> {
         self.inflight.iter().filter_map(|(id, Inflight { entry, state, .. })| {
             let is_open = *state == InflightState::Published && entry.qos == QoS::ExactlyOnce;
@@ -137,7 +135,6 @@ impl Outbound {
     }
 
     /// Lets a message in flight go on under the free packet id that another owner has given it.
-    #[doc(hidden)]
     pub fn renumber(
         &mut self,
         from: PacketId,

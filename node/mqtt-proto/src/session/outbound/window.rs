@@ -161,7 +161,6 @@ impl Outbound {
     }
 
     /// Since when an acknowledgement is awaited from a connection that has sent one before.
-    #[doc(hidden)]
     #[must_use]
     pub fn last_progress(&self) -> Option<Millis> {
         self.window.heard_at.map(|at| at.max(self.window.since))

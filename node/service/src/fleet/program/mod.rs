@@ -27,7 +27,6 @@ pub const OFFER_PREFIX: &str = "files/verge-program-";
 
 /// The program that some nodes are to run, as a value of the mesh's configuration in JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Offer {
     /// The hash of the signed file.
     pub file: String,
@@ -63,7 +62,6 @@ impl Fleet {
     ///
     /// # Errors
     /// It is.
-    #[doc(hidden)]
     pub fn check_release_key(&self, release: &Release) -> Result<(), ProgramError> {
         let key = hex::decode(&release.key).unwrap_or_default();
         let has_key = |der: &[u8]| memchr::memmem::find(der, &key).is_some();

@@ -24,7 +24,6 @@ const ARCHITECTURES: [(u16, &str); 5] =
 
 /// What a release key signs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Manifest {
     /// The hash of the ELF file.
     pub sha256: String,
@@ -44,7 +43,6 @@ pub struct Manifest {
 
 /// A manifest with its signature.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Release {
     /// In JSON, as it was signed.
     manifest: String,
@@ -55,7 +53,6 @@ pub struct Release {
 
 /// Why a program is not signed, added or run.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ProgramError {
     /// The file is something else.
     #[error("it is no ELF program of at most 1 GiB for x86, Arm or RISC-V")]

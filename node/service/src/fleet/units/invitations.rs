@@ -14,7 +14,6 @@ use crate::fleet::{Fleet, FleetError, Host, KEY_PREFIX, trust};
 
 /// What a token is for.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Invite {
     /// The unit's name, or the start of those of a batch.
     pub name: NodeId,
@@ -28,7 +27,6 @@ pub struct Invite {
 
 /// The terms of a token for many units.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Batch {
     /// How many.
     pub count: usize,
@@ -77,7 +75,6 @@ impl Invite {
     }
 }
 
-#[doc(hidden)]
 impl Fleet {
     /// Makes a token, in place of an earlier one of that name. `grant` is what it would give now.
     ///

@@ -52,7 +52,6 @@ impl Member {
 /// Where a unit is in its life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum UnitState {
     /// Nobody has used its token.
     Invited,
@@ -74,7 +73,6 @@ pub enum UnitState {
 
 /// What is recorded about a node.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct UnitView {
     /// Its name.
     #[schema(value_type = String)]
@@ -119,7 +117,6 @@ impl Record {
     }
 }
 
-#[doc(hidden)]
 impl Fleet {
     /// Every member, and every name with a grant or a record.
     pub fn units(&self, host: &dyn Host) -> Vec<UnitView> {

@@ -190,7 +190,7 @@ mod tests {
     fn watching(setting: &str, zone: &Zone) -> NameWatch {
         let mut loader = Loader::new();
         loader.set(setting).unwrap();
-        let section = loader.finish(Role::Rsu).unwrap().config.mesh;
+        let section = loader.resolve(Role::Rsu).unwrap().mesh;
         let zone = Arc::clone(zone);
         let lookup: Lookup = Arc::new(move |name: &HostName| {
             // A DNS server that does not answer.

@@ -6,8 +6,7 @@ use std::path::Path;
 use verge_client::net::ConnectOptions;
 use verge_client::tls::TlsOptions;
 use verge_mesh::pki;
-use verge_model::internal::RADIO_LISTENER;
-use verge_model::wire::API_LISTENER;
+use verge_model::wire::{API_LISTENER, RADIO_LISTENER};
 
 use crate::demo::detector::ROOT as ETSI;
 use crate::demo::rollout::FILE;

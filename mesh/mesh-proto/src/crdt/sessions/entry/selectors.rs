@@ -52,7 +52,6 @@ pub(super) fn is_selector(member: &SubscriptionEntry) -> bool {
 
 impl RegistryEntry {
     /// Whether an owner after that of `log` has recorded a selector.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_selector_after(&self, log: Claim) -> bool {
         let mut all = self.subscriptions.iter().filter(|held| is_selector(held.val));
@@ -60,7 +59,6 @@ impl RegistryEntry {
     }
 
     /// All selectors. Of two that owners of a split have made for one subscription, the later claim's is first.
-    #[doc(hidden)]
     #[must_use]
     pub fn selectors(&self) -> Vec<SelectorEntry> {
         let mut all =

@@ -19,7 +19,6 @@ const TIME_MIN: u64 = 1_000_000_000_000;
 const KEPT: u64 = 24 * 3_600_000;
 
 /// What an UNSUBSCRIBE has found. The number is the tombstone's QoS.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unsubscribed {
     /// A subscription, and every earlier owner has been heard.
@@ -86,14 +85,12 @@ impl RegistryEntry {
     }
 
     /// The filters that have a tombstone.
-    #[doc(hidden)]
     pub fn buried(&self) -> impl Iterator<Item = &str> {
         let held = self.subscriptions.iter().map(|held| held.val);
         held.filter(|entry| is_tombstone(entry)).map(|entry| entry.filter.as_str())
     }
 
     /// Adds tombstones for filters that were just removed, and keeps the number of all within its limits.
-    #[doc(hidden)]
     pub fn bury(&mut self, claim: Claim, ended: BTreeMap<String, Unsubscribed>, at: UnixMillis) {
         for (filter, kind) in ended {
             let tombstone = SubscriptionEntry {

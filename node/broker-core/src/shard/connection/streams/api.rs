@@ -1,7 +1,6 @@
 //! Identifiers, end states and error codes of a connection's streams.
 
 use verge_mqtt_proto::ReasonCode;
-pub use verge_mqtt_proto::StreamKind;
 
 use crate::shard::api::ConnId;
 

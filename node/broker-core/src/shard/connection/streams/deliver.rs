@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 use verge_access::Action;
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Class, Now};
 use verge_mqtt_proto::PacketId;
 use verge_mqtt_proto::session::{Entry, Step, StreamTag};
@@ -12,7 +13,7 @@ use super::shares::Shares;
 use crate::ledger::{DropReason, Settled};
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
-use crate::shard::api::{Delivery, Pieces, SessionNo};
+use crate::shard::api::{Delivery, Pieces};
 use crate::shard::connection::Conn;
 use crate::shard::delivery::encode::{
     awaits_clock, first_publish, is_overdue, send_inflight, undue, write_pubrel,

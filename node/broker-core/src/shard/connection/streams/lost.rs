@@ -6,6 +6,7 @@
 //! detaches the stream's subscriptions and resends its in-flight messages on the control stream,
 //! with the same packet identifiers [MQTT-4.4.0-1].
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 use verge_mqtt_proto::ReasonCode;
 use verge_mqtt_proto::session::StreamTag;
@@ -13,7 +14,6 @@ use verge_mqtt_proto::session::StreamTag;
 use super::LOST_STREAMS_MAX;
 use super::api::Via;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
 use crate::shard::session::Session;
 use crate::shard::turn::Effect;
 

@@ -41,21 +41,21 @@ pub(in crate::shard) mod session;
 mod shares;
 mod subscribe;
 
-pub(in crate::shard) use self::deliver::acknowledges;
-pub(in crate::shard) use self::subscribe::unsubscribed;
-
 use std::collections::BTreeMap;
 
 use verge_model::{Class, Now};
 use verge_mqtt_proto::session::StreamTag;
-use verge_mqtt_proto::{Ack, AckKind, CloseCause, Encode, PacketId, ReasonCode, Stream as Machine};
+use verge_mqtt_proto::{
+    Ack, AckKind, CloseCause, Encode, PacketId, ReasonCode, Stream as Machine, StreamKind,
+};
 
-use self::api::{StreamCode, StreamEnd, StreamKind, StreamNo, Via};
+use self::api::{StreamCode, StreamEnd, StreamNo, Via};
+pub(in crate::shard) use self::deliver::acknowledges;
+pub(in crate::shard) use self::subscribe::unsubscribed;
 use crate::shard::Shard;
 use crate::shard::access::metering;
 use crate::shard::api::{ConnId, Output, Pieces};
-use crate::shard::connection::Conn;
-use crate::shard::connection::reason_strings;
+use crate::shard::connection::{Conn, reason_strings};
 use crate::shard::turn::Effect;
 use crate::shard::turn::dirty_outputs::Grown;
 
@@ -228,7 +228,6 @@ impl Shard {
     }
 
     /// The driver has written so much of such an output.
-    #[doc(hidden)]
     pub fn count_stream_written(&mut self, conn: ConnId, bytes: usize) {
         if let Some(conn) = self.conns.get_mut(&conn) {
             conn.count(|traffic| traffic.bytes_out += bytes as u64);

@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
+use verge_broker_types::ids::SessionNo;
 use verge_model::{Millis, Now};
 use verge_mqtt_proto::PacketId;
 use verge_mqtt_proto::session::Receipt;
 
 use super::api::{StreamNo, Via};
-use crate::shard::api::SessionNo;
 use crate::shard::session::Session;
 use crate::shard::{Shard, Timer};
 

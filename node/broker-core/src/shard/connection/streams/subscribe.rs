@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use verge_broker_types::ids::SessionNo;
 use verge_model::Now;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
 use verge_mqtt_proto::{ReasonCode, TopicFilter};
@@ -23,10 +24,11 @@ use super::api::Via;
 use super::session::merged;
 use crate::leaves::{Lineage, Served};
 use crate::ledger::{DropReason, Settled};
+use crate::mail::HubMail;
 use crate::record::{planned_as, subscription_from_entry, subscription_to_record};
 use crate::router::Subscriber;
 use crate::shard::Shard;
-use crate::shard::api::{HubMail, Output, SessionNo};
+use crate::shard::api::Output;
 use crate::shard::session::Session;
 
 impl Shard {

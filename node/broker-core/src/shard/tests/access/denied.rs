@@ -8,7 +8,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use verge_access::policy::{Policy, Source};
 use verge_mqtt_proto::{AckKind, ReasonCode};
 
-use crate::shard::api::Mail;
+use crate::mail::Mail;
 use crate::shard::tests::client::{Client, post, v4, v5, want};
 use crate::shard::tests::mesh::Mesh;
 

@@ -1,8 +1,9 @@
 //! Streams of the bed's clients beside their control streams.
 
 use bytes::{Bytes, BytesMut};
+use verge_mqtt_proto::StreamKind;
 
-use crate::shard::api::{ConnId, StreamCode, StreamEnd, StreamKind, StreamNo};
+use crate::shard::api::{ConnId, StreamCode, StreamEnd, StreamNo};
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{Client, read};
 

@@ -1,8 +1,8 @@
 //! A session with streams moves between nodes.
 
+use verge_broker_types::strategy::{Redeliver, SharedSettings};
 use verge_mqtt_proto::AckKind::{Pubrec, Pubrel};
 
-use crate::router::{Redeliver, SharedSettings};
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{post, v5, want};
 use crate::shard::tests::mesh::Mesh;

@@ -2,8 +2,9 @@
 
 use verge_mqtt_proto::AckKind;
 
+use crate::mail::{HubMail, Mail};
 use crate::router::ForwardTargets;
-use crate::shard::api::{Answer, HubMail, Mail, Query};
+use crate::shard::api::{Answer, Query};
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{Client, post, v5, want};
 use crate::shard::tests::mesh::Mesh;

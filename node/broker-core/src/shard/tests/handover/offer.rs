@@ -5,8 +5,9 @@ use std::time::Duration;
 use verge_model::NodeKey;
 use verge_mqtt_proto::AckKind;
 
+use crate::mail::Mail;
 use crate::places::Place;
-use crate::shard::api::{Answer, DrainPlan, DrainView, Mail, Query};
+use crate::shard::api::{Answer, DrainPlan, DrainView, Query};
 use crate::shard::tests::client::{Who, post, v4, v5, want};
 use crate::shard::tests::mesh::Mesh;
 

@@ -2,7 +2,7 @@
 
 use verge_model::Millis;
 
-use crate::shard::api::{HubMail, Mail};
+use crate::mail::{HubMail, Mail};
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{v5, want};
 use crate::shard::tests::mesh::Mesh;

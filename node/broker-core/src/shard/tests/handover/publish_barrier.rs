@@ -6,7 +6,7 @@ use verge_mesh_proto::{TrailFrame, TrailWord};
 use verge_model::{ClientKey, NodeId, NodeKey};
 use verge_mqtt_proto::ReasonCode;
 
-use crate::shard::api::{HubMail, Mail};
+use crate::mail::{HubMail, Mail};
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{Client, post, v5, want};
 use crate::shard::tests::mesh::Mesh;

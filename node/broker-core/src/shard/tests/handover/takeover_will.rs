@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use verge_broker_types::options::TakeoverWill;
 use verge_mesh_proto::{TrailFrame, TrailWord};
 use verge_model::{ClientKey, NodeKey};
 
 use crate::hub::WILL_HOPS;
-use crate::shard::api::{DrainPlan, Mail, TakeoverWill, Terms};
+use crate::mail::Mail;
+use crate::shard::api::{DrainPlan, Terms};
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{Client, Who, post, v4, v5, want};
 use crate::shard::tests::handover::offer::tell;

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::extension::{Extensions, QueuePolicy, QueueSettings};
+use verge_broker_types::queue::{QueuePolicy, QueueSettings};
+
+use crate::extension::Extensions;
 use crate::ledger::DropReason;
 use crate::shard::tests::bed::{Bed, LIMIT};
 use crate::shard::tests::client::{post, v5, want};

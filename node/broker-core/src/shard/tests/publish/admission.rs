@@ -6,6 +6,8 @@ use std::time::Duration;
 use serde_json::json;
 use verge_access::policy::Source;
 use verge_access::{Login, Template};
+use verge_broker_types::options::RealmQuota;
+use verge_broker_types::rules::Validation;
 use verge_functions::{Activity, Function};
 use verge_mesh_proto::grants::{GRANT_PREFIX, Grant};
 use verge_mesh_proto::settings::Setting;
@@ -13,12 +15,13 @@ use verge_model::Role;
 use verge_mqtt_proto::{QoS, TopicFilter, TopicName};
 use verge_rules::action::Publication;
 use verge_rules::{Destination, Effect, Event, RuleSet, Schemas};
+use verge_warnings::v2x::SignedTopics;
 
 use crate::admission::{Draft, Origin, Policy};
-use crate::extension::v2x::SignedTopics;
-use crate::realms::{RealmQuota, Realms};
-use crate::rules::{Custody, Engine, Ingress, Outputs, Validation};
-use crate::shard::api::{Admission, Mail, NodeMessage};
+use crate::mail::Mail;
+use crate::realms::Realms;
+use crate::rules::{Custody, Engine, Ingress, Outputs};
+use crate::shard::api::{Admission, NodeMessage};
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{Client, Who, post, v5, want};
 use crate::shard::things;
@@ -106,7 +109,7 @@ struct Case {
     topic: &'static str,
     watcher: Client,
     access: Arc<verge_access::Policy>,
-    verifications: mpsc::Receiver<Arc<crate::extension::v2x::Verification>>,
+    verifications: mpsc::Receiver<Arc<verge_warnings::v2x::Verification>>,
 }
 
 impl Case {
@@ -200,6 +203,7 @@ impl Case {
                     0,
                     Mail::Outputs(
                         Outputs { function, effects, callers: Vec::new(), custody }.into(),
+                        None,
                     ),
                 );
             }

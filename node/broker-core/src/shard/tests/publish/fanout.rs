@@ -2,7 +2,7 @@
 
 use verge_mqtt_proto::AckKind;
 
-use crate::shard::api::{HubMail, Mail};
+use crate::mail::{HubMail, Mail};
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{post, v5, want};
 

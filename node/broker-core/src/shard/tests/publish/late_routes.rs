@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use verge_mesh_proto::{LateRoutes, RouteHead};
 use verge_model::{Class, Millis, NodeKey};
-use verge_storage::internal::meta;
-use verge_storage::{Batch, Family, KeyRange, LogKey, Store as _};
+use verge_storage::{Batch, Family, KeyRange, LogKey, Store as _, meta};
 
 use crate::late::LateWindow;
 use crate::late::timeline::HISTORY;
+use crate::mail::{HubMail, Mail};
 use crate::record::ForwardRecord;
-use crate::shard::api::{HubMail, Mail, Terms};
+use crate::shard::api::Terms;
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{Client, Post, post, v5};
 

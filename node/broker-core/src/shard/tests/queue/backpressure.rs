@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
+use verge_broker_types::memory::Memory;
 use verge_mqtt_proto::AckKind;
 
-use crate::memory::Memory;
 use crate::shard::api::Terms;
 use crate::shard::queue::backpressure::{Holds, RECONNECT};
 use crate::shard::queue::slow_consumer::{GROWTH_BYTES_MAX, HOARD_BYTES, SILENCE};

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use verge_broker_types::memory::Memory;
+use verge_broker_types::queue::{QueuePolicy, QueueSettings};
 use verge_mqtt_proto::AckKind;
-use verge_storage::internal::meta::QUEUE_POSITIONS;
+use verge_storage::meta::QUEUE_POSITIONS;
 use verge_storage::{Family, KeyRange, Store as _};
 
-use crate::extension::{Extensions, QueuePolicy, QueueSettings};
-use crate::mail::ToShard;
-use crate::memory::Memory;
+use crate::extension::Extensions;
+use crate::mail::Mail;
 use crate::shard::api::{Answer, Command, Query};
 use crate::shard::tests::bed::{Bed, Setup};
 use crate::shard::tests::client::{post, v5, want};
@@ -56,7 +57,7 @@ fn largest(bed: &mut Bed) -> usize {
 
 fn give_way(bed: &mut Bed, level: Option<usize>) {
     let now = bed.clock();
-    bed.shards[0].receive(ToShard::Command(Command::GiveWay(level).into(), Box::new(drop)), now);
+    bed.shards[0].handle_mail(Mail::Command(Command::GiveWay(level).into(), Box::new(drop)), now);
     bed.settle();
 }
 

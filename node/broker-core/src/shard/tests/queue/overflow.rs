@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use verge_broker_types::queue::{QueuePolicy, QueueSettings};
+use verge_broker_types::session_rule::{SessionRule, SessionRules};
 use verge_mqtt_proto::{AckKind, TopicFilter};
 
-use crate::extension::session_rule::SessionRule;
-use crate::extension::{Extensions, QueuePolicy, QueueSettings, SessionRules};
+use crate::extension::Extensions;
 use crate::ledger::DropReason;
 use crate::shard::queue::overflow::STUCK;
 use crate::shard::tests::bed::{Bed, LIMIT};

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use crate::shard::api::{Answered, HubMail, Mail, Terms, Unreachable};
+use verge_broker_types::options::Unreachable;
+
+use crate::mail::{HubMail, Mail};
+use crate::shard::api::{Answered, Terms};
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::v5;
 use crate::shard::tests::handover::moves::subscribed;

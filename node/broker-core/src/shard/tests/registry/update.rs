@@ -1,7 +1,7 @@
 //! Updates to the registry replicas of a session with many subscriptions: their content, their rate,
 //! and that none is lost with the node.
 
-use crate::shard::api::HubMail;
+use crate::mail::HubMail;
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{Client, v5, want};
 use crate::shard::tests::mesh::Mesh;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use verge_mqtt_proto::{AckKind, ReasonCode};
 
-use crate::shard::api::{Answer, Mail, Query};
+use crate::mail::Mail;
+use crate::shard::api::{Answer, Query};
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{post, v4, v5, want};
 

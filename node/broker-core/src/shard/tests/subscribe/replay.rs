@@ -6,9 +6,9 @@ use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
 
+use crate::mail::Mail;
 use crate::planner::Planner;
 use crate::router::{ForwardTargets, Origin};
-use crate::shard::api::Mail;
 use crate::shard::tests::bed::{Bed, far_message};
 use crate::shard::tests::client::{Client, post, v5, want};
 

@@ -4,8 +4,9 @@ use bytes::BytesMut;
 use verge_model::Class;
 use verge_mqtt_proto::{AckKind, TopicFilter};
 
+use crate::mail::Mail;
 use crate::shard::api::Flow::{self, Broadcast, Bulk, Sparse};
-use crate::shard::api::{Mail, Output};
+use crate::shard::api::Output;
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{Client, post, v5, want};
 use crate::shared::NodeShared;

@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::BytesMut;
 use verge_mqtt_proto::AckKind;
 
-use crate::mail::ShardAction;
 use crate::shard::api::Output;
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{post, v4, v5, want};
@@ -51,15 +50,7 @@ fn security_the_driver_is_told_of_who_gives_the_store_much_to_do() {
         shard.end_turn(now);
         let is_it =
             |output: &Output| matches!(output, Output::Storing(conn) if *conn == client.conn);
-        assert_eq!(
-            shard
-                .turn
-                .outputs
-                .iter()
-                .any(|action| matches!(action, ShardAction::Released(output) if is_it(output))),
-            is_told,
-            "{count}"
-        );
+        assert_eq!(shard.turn.outputs.iter().any(is_it), is_told, "{count}");
         bed.settle();
     }
 }

@@ -1,15 +1,14 @@
-//! The added keys of sinks, webhooks, bridges, the uplink and the lake.
-
-use std::time::Duration;
+//! Checks the order, upserts and schemas of sinks, the fallbacks of bridges, and the tables of the lake.
 
 use serde::{Deserialize, Serialize};
 use verge_client::Address;
 use verge_mesh_proto::uplink::is_stream_name;
 
-use super::{BridgeSection, SinkKind, SinkSection, applies};
+use super::{BridgeSection, SinkKind, SinkSection};
 use crate::ConfigError;
 use crate::check::wrong;
-use crate::text::{Span, SpanOrNever, Text};
+use crate::sections::LakeSection;
+use crate::text::{SpanOrNever, Text};
 
 /// The tables that every lake can have.
 const OWN_TABLES: [&str; 3] = ["messages", "dead_letters", "dead_letters_settled"];
@@ -19,25 +18,6 @@ const LIST_MAX: usize = 16;
 
 /// Most entries of `[[lake.tables]]`.
 const TABLES_MAX: usize = 256;
-
-/// The added keys of `[[sinks]]`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct AddedSink {
-    /// A field to add to each row, with a number that orders the rows of its client.
-    pub order_field: Option<String>,
-    /// How long rows wait for those that a client has left at its previous node.
-    pub order_wait: Text<Span>,
-    /// The columns of a unique key. A row replaces an older one with the same values.
-    pub upsert: Vec<String>,
-    /// The id with which Schema Registry's framing begins each value.
-    pub schema_id: Option<u32>,
-    /// The place of a Protobuf message type in that schema.
-    pub message_indexes: Vec<u32>,
-    /// The time of Kafka's records.
-    pub record_time: RecordTime,
-}
 
 /// `sinks.record_time`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,44 +29,9 @@ pub enum RecordTime {
     Sending,
 }
 
-/// The added keys of `[[webhooks]]`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct AddedWebhook {
-    /// See [`AddedSink::order_field`].
-    pub order_field: Option<String>,
-}
-
-/// The added keys of `[[bridges]]`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct AddedBridge {
-    /// Tried in turn when a connection fails.
-    pub fallback_urls: Vec<String>,
-}
-
-/// The added keys of `[uplink]`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AddedUplink {
-    /// How long a node keeps the rows that it has sent to the lake or a sink.
-    pub keep_sent: Text<Span>,
-}
-
-/// The added keys of `[lake]`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct AddedLake {
-    /// `[[lake.tables]]`
-    pub tables: Vec<TableSection>,
-}
-
 /// `[[lake.tables]]`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct TableSection {
     /// The table.
     pub name: String,
@@ -97,11 +42,9 @@ pub struct TableSection {
     pub without_sink: bool,
 }
 
-/// What is wrong with an added key of an entry.
+/// What is wrong with a key of an entry.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Fault {
-    #[error("{key}: does not apply to type \"{kind}\"")]
-    DoesNotApply { key: String, kind: &'static str },
     #[error("{0}: at most {LIST_MAX} entries")]
     TooMany(&'static str),
     #[error("upsert: needs table and order_field; with sql, compare the order in the statement")]
@@ -122,43 +65,16 @@ enum Fault {
     NoRetention,
 }
 
-impl Default for AddedSink {
-    fn default() -> Self {
-        Self {
-            order_field: None,
-            order_wait: Text(Span(Duration::from_secs(10))),
-            upsert: Vec::new(),
-            schema_id: None,
-            message_indexes: Vec::new(),
-            record_time: RecordTime::Rule,
-        }
-    }
-}
-
-impl Default for AddedUplink {
-    fn default() -> Self {
-        Self { keep_sent: Text(Span(Duration::from_secs(3_600))) }
-    }
-}
-
-impl AddedSink {
-    fn check(&self, section: &SinkSection) -> Result<(), Fault> {
-        let kind = section.kind.as_str();
-        let tree = |keys: &Self| serde_json::to_value(keys).unwrap_or_default();
-        let (given, defaults) = (tree(self), tree(&Self::default()));
-        let mut keys = given.as_object().into_iter().flatten();
-        if let Some((key, _)) = keys.find(|(key, it)| !applies(kind, key) && **it != defaults[key])
-        {
-            return Err(Fault::DoesNotApply { key: key.clone(), kind });
-        }
+impl SinkSection {
+    fn check_options(&self) -> Result<(), Fault> {
         let mut needed = self.upsert.iter().chain(&self.order_field);
-        let is_mapped = !self.upsert.is_empty() && !section.columns.is_empty();
-        let missing = needed.find(|it| is_mapped && !section.columns.contains_key(*it));
+        let is_mapped = !self.upsert.is_empty() && !self.columns.is_empty();
+        let missing = needed.find(|it| is_mapped && !self.columns.contains_key(*it));
         if self.upsert.len() > LIST_MAX {
             Err(Fault::TooMany("upsert"))
         } else if self.message_indexes.len() > LIST_MAX {
             Err(Fault::TooMany("message_indexes"))
-        } else if !self.upsert.is_empty() && (section.sql.is_some() || self.order_field.is_none()) {
+        } else if !self.upsert.is_empty() && (self.sql.is_some() || self.order_field.is_none()) {
             Err(Fault::UpsertAlone)
         } else if self.schema_id.is_none() && !self.message_indexes.is_empty() {
             Err(Fault::IndexesAlone)
@@ -170,10 +86,10 @@ impl AddedSink {
     }
 }
 
-impl AddedBridge {
-    fn check(&self, section: &BridgeSection) -> Result<(), Fault> {
+impl BridgeSection {
+    fn check_fallbacks(&self) -> Result<(), Fault> {
         let scheme = |url: &str| url.parse::<Address>().ok().map(|it| it.scheme);
-        match self.fallback_urls.iter().find(|it| scheme(it) != scheme(&section.url)) {
+        match self.fallback_urls.iter().find(|it| scheme(it) != scheme(&self.url)) {
             Some(url) => Err(Fault::Fallback(crate::secrets::shown_url(url))),
             None if self.fallback_urls.len() > LIST_MAX => Err(Fault::TooMany("fallback_urls")),
             None => Ok(()),
@@ -181,7 +97,7 @@ impl AddedBridge {
     }
 }
 
-impl AddedLake {
+impl LakeSection {
     fn check_table(&self, table: &TableSection, sinks: &[SinkSection]) -> Result<(), Fault> {
         let namesakes = self.tables.iter().filter(|it| it.name == table.name).count();
         if !is_stream_name(&table.name) || namesakes > 1 {
@@ -198,20 +114,14 @@ impl AddedLake {
     }
 }
 
-pub(crate) fn check(
-    added: &crate::added::Added,
-    config: &crate::Config,
-) -> Result<(), ConfigError> {
-    let tables = &added.lake.tables;
+pub(crate) fn check(config: &crate::Config) -> Result<(), ConfigError> {
+    let tables = &config.lake.tables;
     if tables.len() > TABLES_MAX {
         return wrong(format!("lake.tables: at most {TABLES_MAX} entries"));
     }
-    each("sinks", added.sinks.iter().zip(&config.sinks).map(|(it, section)| it.check(section)))?;
-    each(
-        "bridges",
-        added.bridges.iter().zip(&config.bridges).map(|(it, section)| it.check(section)),
-    )?;
-    each("lake.tables", tables.iter().map(|it| added.lake.check_table(it, &config.sinks)))
+    each("sinks", config.sinks.iter().map(SinkSection::check_options))?;
+    each("bridges", config.bridges.iter().map(BridgeSection::check_fallbacks))?;
+    each("lake.tables", tables.iter().map(|table| config.lake.check_table(table, &config.sinks)))
 }
 
 fn each(list: &str, outcomes: impl Iterator<Item = Result<(), Fault>>) -> Result<(), ConfigError> {
@@ -226,7 +136,7 @@ mod tests {
     use crate::Loader;
 
     #[test]
-    fn an_added_key_that_would_have_no_effect_is_refused() {
+    fn a_key_that_would_have_no_effect_is_refused() {
         let postgres = "name = 'a', type = 'postgres', url = 'postgres://h/d', table = 't'";
         let kafka = "name = 'a', type = 'kafka', brokers = ['h:1'], topic = 't'";
         for (setting, said) in [
@@ -257,7 +167,7 @@ mod tests {
         ] {
             let mut loader = Loader::new();
             loader.set(&setting).unwrap();
-            let loaded = loader.resolve(Role::Cloud).and_then(|it| it.with_added_checked());
+            let loaded = loader.resolve(Role::Cloud).and_then(|it| it.checked());
             let error = loaded.err().map(|it| it.to_string()).unwrap_or_default();
             assert!(
                 error.contains(said) && error.is_empty() == said.is_empty(),

@@ -2,7 +2,7 @@
 //!
 //! A new kind of row takes its prefix from here. The simulation fails on a row that is not registered.
 
-use verge_model::internal::clock_steps::ClockSteps;
+use verge_model::clock_steps::ClockSteps;
 
 use crate::key::{Key as _, MetaKey};
 use crate::{Family, KeyRange, Store, StoreError};
