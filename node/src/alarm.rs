@@ -7,7 +7,7 @@ const ALARMS_MAX: usize = 64;
 
 /// Raised when its thread panics: a node without one of its threads must not go on as if it served.
 #[derive(Debug, Clone)]
-pub struct Alarm(mpsc::Sender<String>);
+pub(crate) struct Alarm(mpsc::Sender<String>);
 
 impl Drop for Alarm {
     fn drop(&mut self) {

@@ -54,15 +54,13 @@ use self::threads::Threads;
 use crate::access::users::{PasswordThreads, load_salt_secret};
 use crate::access::{Access, AccessRuntime};
 use crate::admin::dashboard::Dashboard;
-pub use crate::admin::drain::Wanted;
+pub(crate) use crate::admin::drain::Wanted;
 use crate::admin::views::NodeAnswer;
 use crate::admin::{self, Admin};
-pub use crate::alarm::Alarm;
 use crate::alarm::Alarms;
 use crate::files::FileService;
 use crate::files::server::FileServer;
 use crate::functions::Functions;
-pub use crate::listener::Opening;
 use crate::listener::advertise::{Advertiser, for_handshake};
 use crate::listener::guest::Guests;
 use crate::listener::inner::InnerListener;
@@ -74,7 +72,7 @@ use crate::memory;
 use crate::mesh::view::MeshView;
 use crate::mesh::{MeshError, MeshSetup};
 use crate::packet_trace::PacketTraces;
-pub use crate::reload::{Listeners, ReloadError, Reloaded, Source};
+pub(crate) use crate::reload::{Listeners, Source};
 use crate::rules::{Outbox, Rules};
 
 /// Batches that wait for the storage writer; each is a turn of a shard, so this is far more than
@@ -83,7 +81,7 @@ const WRITER_QUEUE_MAX: usize = 4_096;
 
 /// Why a node did not start. Nothing of it is running.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub(crate) enum StartError {
     /// A client listener.
     #[error(transparent)]
     Listen(#[from] ListenError),
@@ -129,7 +127,7 @@ pub enum StartError {
 }
 
 /// A node that serves.
-pub struct Node {
+pub(crate) struct Node {
     config: Config,
     listeners: Arc<Listeners>,
     mesh_addr: Option<SocketAddr>,
@@ -154,7 +152,7 @@ pub struct Node {
 
 /// Why a node goes down.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reason {
+pub(crate) enum Reason {
     /// It was asked to.
     Asked(&'static str),
     /// One of its threads ended.
@@ -168,7 +166,7 @@ impl Node {
     ///
     /// # Errors
     /// What is in the way, in one line.
-    pub fn start(
+    pub(crate) fn start(
         managed: Arc<Managed>,
         config: Config,
         source: Source,
@@ -493,7 +491,6 @@ impl Node {
             rules: Arc::clone(&rules),
             functions,
             settings: replicated,
-            guard,
             remote,
             inner,
             traces,
@@ -542,17 +539,5 @@ impl Node {
             threads,
             signals: OnceLock::new(),
         })
-    }
-
-    /// Where clients connect.
-    #[must_use]
-    pub fn listeners(&self) -> &Arc<Listeners> {
-        &self.listeners
-    }
-
-    /// Where the admin API answers.
-    #[must_use]
-    pub fn admin_addr(&self) -> SocketAddr {
-        self.admin_addr
     }
 }

@@ -16,7 +16,7 @@ use crate::alarm::Alarm;
 ///
 /// # Errors
 /// The system gives no thread.
-pub fn spawn(
+pub(crate) fn spawn(
     store: Arc<RocksStore>,
     alarm: Alarm,
     mut stop: watch::Receiver<bool>,

@@ -14,37 +14,37 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | [`app`], [`cli`] | assembles a node; the command line |
-//! | [`sys`] | `$SYS` topics |
-//! | [`admin`] | the routes of the admin API |
-//! | [`shard`], [`mesh`], `reload`, `preflight` | the drivers of shards and hub; reconfiguration |
+//! | `app`, `cli` | assembles a node; the command line |
+//! | `sys` | `$SYS` topics |
+//! | `admin` | the routes of the admin API |
+//! | `shard`, `mesh`, `reload`, `preflight` | the drivers of shards and hub; reconfiguration |
 //! | `files` | files for updates, and their HTTP listener |
-//! | [`listener`], [`functions`] | client connections; WebAssembly functions |
-//! | [`access`], [`rules`], [`uplink`] | access control; SQL rules; rows for the cloud tier |
-//! | [`disk`], [`memory`], `packet_trace` | monitors |
-//! | [`mailbox`], `tls`, `alarm`, `payload` | what threads share |
+//! | `listener`, `functions` | client connections; WebAssembly functions |
+//! | `access`, `rules`, `uplink` | access control; SQL rules; rows for the cloud tier |
+//! | `disk`, `memory`, `packet_trace` | monitors |
+//! | `mailbox`, `tls`, `alarm`, `payload` | what threads share |
 
-pub mod access;
-pub mod admin;
+mod access;
+mod admin;
 mod alarm;
-pub mod app;
+mod app;
 pub mod cli;
-pub mod disk;
+mod disk;
 mod files;
-pub mod functions;
-pub mod listener;
-pub mod mailbox;
-pub mod memory;
-pub mod mesh;
+mod functions;
+mod listener;
+mod mailbox;
+mod memory;
+mod mesh;
 mod packet_trace;
 mod payload;
 mod preflight;
 mod radio;
 mod reload;
-pub mod rules;
-pub mod shard;
+mod rules;
+mod shard;
 #[cfg(feature = "signatures")]
 mod signatures;
-pub mod sys;
+mod sys;
 mod tls;
-pub mod uplink;
+mod uplink;

@@ -15,24 +15,24 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// Mail for the hub that waits to be read; a turn reads all of it, so this is what may arrive during
 /// the longest turn.
-pub const HUB_MAIL_MAX: usize = 16_384;
+pub(crate) const HUB_MAIL_MAX: usize = 16_384;
 
 /// Most mail for one shard that waits to be read. What is under way to a session when its queue is
 /// half full must fit into the other half, twice: once in the box, once taken out of it.
-pub const SHARD_MAIL_MAX: usize = 1_024;
+pub(crate) const SHARD_MAIL_MAX: usize = 1_024;
 
 /// The part of a session's queue that may wait in a mailbox, if that is less.
-pub const SHARD_MAIL_PART: usize = 8;
+pub(crate) const SHARD_MAIL_PART: usize = 8;
 
 /// Something that takes room in a mailbox.
-pub trait Weigh {
+pub(crate) trait Weigh {
     /// How much.
     fn weight(&self) -> usize;
 }
 
 /// A mailbox for mail `M` and completions `C`.
 #[derive(Debug)]
-pub struct Mailbox<M, C> {
+pub(crate) struct Mailbox<M, C> {
     // Held while queues are swapped or appended to, never while mail is handled.
     inner: Arc<Mutex<Inner<M, C>>>,
     /// What may wait in it, by weight; the last piece may pass it.
@@ -50,7 +50,7 @@ struct Inner<M, C> {
 impl<M: Weigh, C> Mailbox<M, C> {
     /// An empty mailbox for mail of this weight. Clones are the same one.
     #[must_use]
-    pub fn new(max: usize) -> Self {
+    pub(crate) fn new(max: usize) -> Self {
         let inner =
             Inner { mail: VecDeque::new(), weight: 0, completions: VecDeque::new(), reader: None };
         Self { inner: Arc::new(Mutex::new(inner)), max }
@@ -59,7 +59,7 @@ impl<M: Weigh, C> Mailbox<M, C> {
     /// Moves mail from the front of `mail` into the box while there is room. What remains in `mail`
     /// found none.
     #[inline]
-    pub fn put_all(&self, mail: &mut VecDeque<M>) {
+    pub(crate) fn put_all(&self, mail: &mut VecDeque<M>) {
         if mail.is_empty() {
             return;
         }
@@ -74,7 +74,7 @@ impl<M: Weigh, C> Mailbox<M, C> {
     }
 
     /// Puts one piece of mail, whether or not there is room. Its sender bounds such mail.
-    pub fn put(&self, mail: M) {
+    pub(crate) fn put(&self, mail: M) {
         let mut inner = self.inner.lock();
         inner.weight += mail.weight();
         inner.mail.push_back(mail);
@@ -82,19 +82,19 @@ impl<M: Weigh, C> Mailbox<M, C> {
     }
 
     /// Wakes the reader's task, without mail.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         wake(self.inner.lock());
     }
 
     /// Puts a completion.
-    pub fn complete(&self, completion: C) {
+    pub(crate) fn complete(&self, completion: C) {
         let mut inner = self.inner.lock();
         inner.completions.push_back(completion);
         wake(inner);
     }
 
     /// Puts a completion without waking the reader. Returns how many wait now.
-    pub fn complete_quietly(&self, completion: C) -> usize {
+    pub(crate) fn complete_quietly(&self, completion: C) -> usize {
         let mut inner = self.inner.lock();
         inner.completions.push_back(completion);
         inner.completions.len()
@@ -112,7 +112,7 @@ impl<M: Weigh, C> Mailbox<M, C> {
     }
 
     /// Takes everything, into queues that are empty. What comes later wakes the reader's task.
-    pub fn take(
+    pub(crate) fn take(
         &self,
         cx: &mut Context<'_>,
         mail: &mut VecDeque<M>,

@@ -1,6 +1,6 @@
 //! The node's memory usage and its limit.
 
-pub mod watch;
+pub(crate) mod watch;
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use verge_broker_types::memory::Memory;
 use verge_runtime::memory::used;
 
 /// How often it is looked at, at least.
-pub const LOOK_EVERY: Duration = Duration::from_millis(100);
+pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 const MIB: u64 = 1024 * 1024;
 
 /// Looks how much is used, and says so if there is no room any more, or again.
-pub fn look(memory: &Memory) {
+pub(crate) fn look(memory: &Memory) {
     let Some(used) = used() else { return };
     let (used_mib, max_mib) = (used / MIB, memory.bytes_max() / MIB);
     match memory.note(used) {

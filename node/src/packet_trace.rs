@@ -22,7 +22,7 @@ pub(crate) const PACKETS_MAX: usize = 200;
 
 /// The traces of a node. Shards record into them.
 #[derive(Default)]
-pub struct PacketTraces {
+pub(crate) struct PacketTraces {
     /// Whether one may be running. It spares shards the lock.
     is_any: AtomicBool,
     /// By the name that the operator gave. One that has ended stays until its place is needed.
@@ -127,7 +127,7 @@ struct Recording {
 /// Which way a packet went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Direction {
+pub(crate) enum Direction {
     /// From the client.
     In,
     /// To the client.

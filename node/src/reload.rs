@@ -37,7 +37,7 @@ use crate::tls::live::{Live, Material};
 pub(crate) const OPENINGS_MAX: usize = 256;
 
 /// Reads the configuration again, from where it was read at the start.
-pub type Source = Box<dyn Fn() -> Result<Config, ConfigError> + Send + Sync>;
+pub(crate) type Source = Box<dyn Fn() -> Result<Config, ConfigError> + Send + Sync>;
 
 /// Checks the configuration that is about to be in effect, given its changed keys. Returns what gives
 /// its log level, limits and topic rules to the node's parts.
@@ -46,7 +46,7 @@ pub(crate) type Tuner =
 
 /// What a reload did.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, utoipa::ToSchema)]
-pub struct Reloaded {
+pub(crate) struct Reloaded {
     /// What is new, one line each.
     pub changed: Vec<String>,
     /// What is written otherwise than it is in effect, one line each.
@@ -55,7 +55,7 @@ pub struct Reloaded {
 
 /// Why a reload changed nothing.
 #[derive(Debug, thiserror::Error)]
-pub enum ReloadError {
+pub(crate) enum ReloadError {
     /// The configuration is wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -79,7 +79,7 @@ pub(crate) struct Doors {
 }
 
 /// The listeners of a node.
-pub struct Listeners {
+pub(crate) struct Listeners {
     doors: Doors,
     source: Source,
     fleet: Option<Arc<Fleet>>,
@@ -156,21 +156,21 @@ impl Listeners {
 
     /// The same, with links whose certificates are read again as well.
     #[must_use]
-    pub fn with_mesh(self, links: Option<Links>) -> Self {
+    pub(crate) fn with_mesh(self, links: Option<Links>) -> Self {
         self.state.lock().links = links;
         self
     }
 
     /// The same, with an admin API whose credentials are read again as well.
     #[must_use]
-    pub fn with_admin(self, guard: Arc<Guard>) -> Self {
+    pub(crate) fn with_admin(self, guard: Arc<Guard>) -> Self {
         self.state.lock().guard = Some(guard);
         self
     }
 
     /// The same, with SQL rules that are read again as well.
     #[must_use]
-    pub fn with_rules(self, rules: Arc<crate::rules::Rules>) -> Self {
+    pub(crate) fn with_rules(self, rules: Arc<crate::rules::Rules>) -> Self {
         self.state.lock().rules = Some(rules);
         self
     }
@@ -255,7 +255,7 @@ impl Listeners {
 
     /// The listener of a URL, or the first.
     #[must_use]
-    pub fn find(&self, url: Option<&str>) -> Option<Arc<Listener>> {
+    pub(crate) fn find(&self, url: Option<&str>) -> Option<Arc<Listener>> {
         let state = self.state.lock();
         let mut all = state.serving.iter().map(|one| &one.listener);
         all.find(|listener| {
@@ -278,7 +278,7 @@ impl Listeners {
 
     /// The number of issuers, of clients and of nodes, whose revocation lists are out of date.
     #[must_use]
-    pub fn stale_lists(&self) -> usize {
+    pub(crate) fn stale_lists(&self) -> usize {
         let mesh = self.state.lock().links.as_ref().map(Links::revocation);
         let checks = self.client_revocation().map(|(check, _)| check).into_iter().chain(mesh);
         checks.map(|check| check.stale_issuers(now_secs())).sum()
@@ -286,7 +286,7 @@ impl Listeners {
 
     /// Where clients connect, with real ports.
     #[must_use]
-    pub fn urls(&self) -> Vec<String> {
+    pub(crate) fn urls(&self) -> Vec<String> {
         self.state.lock().serving.iter().map(|one| one.listener.shown_url()).collect()
     }
 
@@ -296,7 +296,7 @@ impl Listeners {
 
     /// How many connections there are, and may be.
     #[must_use]
-    pub fn seats(&self) -> (usize, usize) {
+    pub(crate) fn seats(&self) -> (usize, usize) {
         let all =
             self.state.lock().serving.iter().map(|one| one.listener.seats()).collect::<Vec<_>>();
         all.into_iter()
@@ -305,7 +305,7 @@ impl Listeners {
 
     /// The validity of the certificates that listeners, mesh links and V2X signatures use.
     #[must_use]
-    pub fn expiries(&self) -> Vec<Expiry> {
+    pub(crate) fn expiries(&self) -> Vec<Expiry> {
         let state = self.state.lock();
         let mesh = state.links.as_ref().map(Links::expiries).unwrap_or_default();
         let all = state.listener_expiries().into_iter().chain(mesh);
@@ -316,12 +316,12 @@ impl Listeners {
 
     /// Whether clients are refused whatever their listeners allow: for lack of files, or of memory.
     #[must_use]
-    pub fn lack_room(&self) -> bool {
+    pub(crate) fn lack_room(&self) -> bool {
         self.doors.doorman.room.is_full() || self.doors.doorman.shared.memory.is_full()
     }
 
     /// No listener accepts any more.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.files.iter().for_each(|it| it.stop());
         for one in &self.state.lock().serving {
             one.stop.send_replace(Some(Stop::Shutdown));
@@ -332,7 +332,7 @@ impl Listeners {
     ///
     /// # Errors
     /// What is wrong; nothing has changed.
-    pub fn reload(&self) -> Result<Reloaded, ReloadError> {
+    pub(crate) fn reload(&self) -> Result<Reloaded, ReloadError> {
         self.apply((self.source)())
     }
 

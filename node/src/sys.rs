@@ -53,7 +53,7 @@ struct Reporter {
 ///
 /// # Errors
 /// The system gives no thread.
-pub fn spawn(
+pub(crate) fn spawn(
     admin: Arc<Admin>,
     interval: Duration,
     mut stop: watch::Receiver<bool>,

@@ -287,7 +287,7 @@ impl Batch {
     }
 
     /// Removes the packet ids of a session.
-    pub fn delete_inflight_of(&mut self, session_no: u64) {
+    pub(crate) fn delete_inflight_of(&mut self, session_no: u64) {
         self.delete_of(Family::Inflight, &InflightKey::of(session_no));
     }
 
@@ -373,7 +373,7 @@ impl Batch {
     }
 
     /// Removes a message.
-    pub fn delete_message(&mut self, id: MessageId) {
+    pub(crate) fn delete_message(&mut self, id: MessageId) {
         self.delete(&MessageKey(id));
     }
 

@@ -47,7 +47,7 @@ impl LogKey {
     ///
     /// # Errors
     /// `family` holds no logs, or `prefix` is not one of its.
-    pub fn from_prefix(family: Family, prefix: &[u8]) -> Result<Self, KeyError> {
+    pub(crate) fn from_prefix(family: Family, prefix: &[u8]) -> Result<Self, KeyError> {
         let key = [prefix, &0_u64.to_be_bytes()].concat();
         Self::from_row(family, &key).map(|(log, _)| log)
     }
@@ -56,7 +56,7 @@ impl LogKey {
     ///
     /// # Errors
     /// `family` holds no logs, or `key` is not one of its.
-    pub fn from_row(family: Family, key: &[u8]) -> Result<(Self, u64), KeyError> {
+    pub(crate) fn from_row(family: Family, key: &[u8]) -> Result<(Self, u64), KeyError> {
         if family == Family::Forward {
             let ForwardKey { peer, class, seq } = ForwardKey::decode(key)?;
             Ok((Self::Forward { peer, class }, seq))

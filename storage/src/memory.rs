@@ -143,7 +143,6 @@ struct State {
     unsynced: VecDeque<Vec<Write>>,
     logs: LogTable,
     fail_next: Option<StoreError>,
-    fault: Option<StoreError>,
 }
 
 impl MemoryStore {
@@ -191,11 +190,6 @@ impl MemoryStore {
         self.write().fail_next = Some(error);
     }
 
-    /// Makes every commit fail until this is called with `None`.
-    pub fn set_fault(&self, fault: Option<StoreError>) {
-        self.write().fault = fault;
-    }
-
     // A panic under the lock leaves the state as it was: commits change it last.
     fn read(&self) -> RwLockReadGuard<'_, State> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
@@ -213,7 +207,7 @@ impl Store for MemoryStore {
 
     fn commit(&self, batches: &[Batch], sync: bool) -> Result<Vec<Committed>, StoreError> {
         let mut state = self.write();
-        if let Some(error) = state.fail_next.take().or_else(|| state.fault.clone()) {
+        if let Some(error) = state.fail_next.take() {
             return Err(error);
         }
         let mut writes = Vec::new();
@@ -397,14 +391,6 @@ mod tests {
         assert_eq!(store.commit(&batch, true), Err(full.clone()));
         assert_eq!(store.log_bounds(log), Ok(LogBounds::NEW));
         assert_eq!(store.commit(&batch, true).unwrap()[0].appended[0].1, 1);
-
-        store.set_fault(Some(full.clone()));
-        for _ in 0..2 {
-            assert_eq!(store.commit(&batch, false), Err(full.clone()));
-        }
-        assert_eq!(store.read_log(log, 1, 9, 9).unwrap().len(), 1, "reads go on");
-        store.set_fault(None);
-        assert_eq!(store.commit(&batch, false).unwrap()[0].appended[0].1, 2);
     }
 
     #[test]

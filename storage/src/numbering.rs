@@ -125,7 +125,11 @@ fn base(life: Incarnation) -> u64 {
 ///
 /// # Errors
 /// The store's.
-pub fn end_life(store: &dyn Store, life: Incarnation, batch: &mut Batch) -> Result<(), StoreError> {
+pub(crate) fn end_life(
+    store: &dyn Store,
+    life: Incarnation,
+    batch: &mut Batch,
+) -> Result<(), StoreError> {
     for log in store.logs()?.into_iter().filter(|log| log.family() == Family::Forward) {
         let mut numbering = Numbering::load(store, log)?;
         if numbering.end(life, store.log_bounds(log)?) {

@@ -68,8 +68,8 @@ impl LinkEvents {
         .await
     }
 
-    /// The next [`LinkEvent::Datagram`], for a node that can take nothing else now. Cancelling it loses none.
-    pub async fn recv_datagram(&mut self) -> Option<LinkEvent> {
+    #[cfg(test)]
+    pub(crate) async fn recv_datagram(&mut self) -> Option<LinkEvent> {
         self.datagrams.recv().await
     }
 

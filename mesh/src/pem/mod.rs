@@ -83,7 +83,7 @@ pub enum PemError {
 impl PemError {
     /// Whether the file does not exist, which another command can mend.
     #[must_use]
-    pub fn is_not_found(&self) -> bool {
+    pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, Self::Read { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 }

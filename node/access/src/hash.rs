@@ -133,7 +133,7 @@ impl PasswordHash {
     ///
     /// # Errors
     /// It is none of these.
-    pub fn of_mosquitto(text: &str) -> Result<Self, String> {
+    pub(crate) fn of_mosquitto(text: &str) -> Result<Self, String> {
         let mut scheme = Scheme { mac_fun: Algorithm::Sha512, ..Scheme::default() };
         let (salt, hash) = match text.split('$').collect::<Vec<_>>()[..] {
             ["", "6", salt, hash] => {

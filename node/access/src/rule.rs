@@ -169,7 +169,7 @@ pub enum Who {
 impl Rule {
     /// A rule for every client, action and topic.
     #[must_use]
-    pub fn for_all(number: usize, permission: Permission) -> Self {
+    pub(crate) fn for_all(number: usize, permission: Permission) -> Self {
         Self {
             number,
             permission,
@@ -242,7 +242,7 @@ impl Who {
     ///
     /// # Errors
     /// The text is neither.
-    pub fn from_network(text: &str) -> Result<Self, String> {
+    pub(crate) fn from_network(text: &str) -> Result<Self, String> {
         let single = |_| text.parse::<std::net::IpAddr>().map(|ip| ip.to_canonical().into());
         let network = text.parse::<IpNet>().or_else(single);
         network.map(Self::Address).map_err(|_| format!("{text:?} is not an address or network"))

@@ -107,7 +107,7 @@ impl Counters {
 
     /// QoS 0 messages dropped, by reason and then class, in the order of their `ALL`.
     #[must_use]
-    pub fn dropped_qos0_by_class(&self) -> [[u64; Class::ALL.len()]; Qos0Drop::ALL.len()] {
+    pub(crate) fn dropped_qos0_by_class(&self) -> [[u64; Class::ALL.len()]; Qos0Drop::ALL.len()] {
         self.dropped_qos0.each_ref().map(|classes| classes.each_ref().map(read))
     }
 
@@ -117,32 +117,32 @@ impl Counters {
     }
 
     /// Messages came from other nodes.
-    pub fn forward_received(&self, count: usize) {
+    pub(crate) fn forward_received(&self, count: usize) {
         add(&self.forward_received, count);
     }
 
     /// Messages reached a session that had them already.
-    pub fn duplicate_suppressed(&self, count: usize) {
+    pub(crate) fn duplicate_suppressed(&self, count: usize) {
         add(&self.duplicates_suppressed, count);
     }
 
     /// Retained messages from other nodes came after a newer value of their topic.
-    pub fn retained_superseded(&self, count: usize) {
+    pub(crate) fn retained_superseded(&self, count: usize) {
         add(&self.retained_superseded, count);
     }
 
     /// Messages were put into the outbox.
-    pub fn uplink_selected(&self, count: usize) {
+    pub(crate) fn uplink_selected(&self, count: usize) {
         add(&self.uplink_selected, count);
     }
 
     /// Deliveries were given up and refused to their publisher, since storage did not take them.
-    pub fn refused_storage(&self, count: usize) {
+    pub(crate) fn refused_storage(&self, count: usize) {
         add(&self.refused_storage, count);
     }
 
     /// CONNECTs were accepted.
-    pub fn connect_accepted(&self, count: usize) {
+    pub(crate) fn connect_accepted(&self, count: usize) {
         add(&self.connects_accepted, count);
     }
 
@@ -152,37 +152,37 @@ impl Counters {
     }
 
     /// A client could not prove who it is, by this means.
-    pub fn authentication_failed(&self, means: &'static str) {
+    pub(crate) fn authentication_failed(&self, means: &'static str) {
         self.authentications_failed.add(means);
     }
 
     /// Sessions of other nodes were claimed for clients that connected here.
-    pub fn handover_started(&self, count: usize) {
+    pub(crate) fn handover_started(&self, count: usize) {
         add(&self.handovers_started, count);
     }
 
     /// Sessions of other nodes are here, with all that was owed to them there.
-    pub fn handover_completed(&self, count: usize) {
+    pub(crate) fn handover_completed(&self, count: usize) {
         add(&self.handovers_completed, count);
     }
 
     /// Sessions were served from what is replicated, since their owner did not answer.
-    pub fn handover_unreachable(&self, count: usize) {
+    pub(crate) fn handover_unreachable(&self, count: usize) {
         add(&self.handovers_unreachable, count);
     }
 
     /// Sessions of this node went to other nodes.
-    pub fn handover_given(&self, count: usize) {
+    pub(crate) fn handover_given(&self, count: usize) {
         add(&self.handovers_given, count);
     }
 
     /// Messages were forwarded for routes that came after them.
-    pub fn late_routes_made_up(&self, count: usize) {
+    pub(crate) fn late_routes_made_up(&self, count: usize) {
         add(&self.late_routes_made_up, count);
     }
 
     /// Routes came, and not all was there any more that was accepted since they are wanted.
-    pub fn late_routes_missed(&self, count: usize) {
+    pub(crate) fn late_routes_missed(&self, count: usize) {
         add(&self.late_routes_missed, count);
     }
 
@@ -192,18 +192,18 @@ impl Counters {
     }
 
     /// Publications that waited for what their client had published at another node.
-    pub fn publish_waited(&self, count: usize) {
+    pub(crate) fn publish_waited(&self, count: usize) {
         add(&self.publishes_waited, count);
     }
 
     /// Logs were closed before all nodes that are away were heard: their sessions have too many.
-    pub fn handover_hurried(&self, count: usize) {
+    pub(crate) fn handover_hurried(&self, count: usize) {
         add(&self.handovers_hurried, count);
     }
 
     /// Sessions were sent newer messages before an older log of theirs was heard: what was
     /// delivered from that may come again.
-    pub fn handover_unheard(&self, count: usize) {
+    pub(crate) fn handover_unheard(&self, count: usize) {
         add(&self.handovers_unheard, count);
     }
 
@@ -213,12 +213,12 @@ impl Counters {
     }
 
     /// Nodes took sessions that were offered to them.
-    pub fn offer_taken(&self, count: usize) {
+    pub(crate) fn offer_taken(&self, count: usize) {
         add(&self.offers[1], count);
     }
 
     /// Nodes did not take sessions that were offered to them, or not in time.
-    pub fn offer_refused(&self, count: usize) {
+    pub(crate) fn offer_refused(&self, count: usize) {
         add(&self.offers[2], count);
     }
 
@@ -228,37 +228,37 @@ impl Counters {
     }
 
     /// Logs were given up with their nodes, which will not come back.
-    pub fn handover_forgotten(&self, count: usize) {
+    pub(crate) fn handover_forgotten(&self, count: usize) {
         add(&self.forgotten[0], count);
     }
 
     /// Messages for nodes that will not come back were given up.
-    pub fn forward_forgotten(&self, count: usize) {
+    pub(crate) fn forward_forgotten(&self, count: usize) {
         add(&self.forgotten[1], count);
     }
 
     /// Frames of other nodes could not be read, and were left out.
-    pub fn bad_frame(&self, count: usize) {
+    pub(crate) fn bad_frame(&self, count: usize) {
         add(&self.bad_frames, count);
     }
 
     /// Messages for groups of shared subscriptions found no member in the mesh any more.
-    pub fn share_unserved(&self, count: usize) {
+    pub(crate) fn share_unserved(&self, count: usize) {
         add(&self.share_unserved, count);
     }
 
     /// A new subscription was sent some of its retained messages only.
-    pub fn retained_replay_cut(&self, count: usize) {
+    pub(crate) fn retained_replay_cut(&self, count: usize) {
         add(&self.retained_replays_cut, count);
     }
 
     /// A filter of a SUBSCRIBE was refused, for the reason that the standard names so.
-    pub fn subscription_refused(&self, reason: &'static str) {
+    pub(crate) fn subscription_refused(&self, reason: &'static str) {
         self.subscriptions_refused.add(reason);
     }
 
     /// Messages were refused whose payload is not UTF-8 as they say.
-    pub fn payload_refused(&self, count: usize) {
+    pub(crate) fn payload_refused(&self, count: usize) {
         add(&self.payloads_refused, count);
     }
 
@@ -269,7 +269,7 @@ impl Counters {
     }
 
     /// A stream of a connection was reset, and the connection went on; by the same labels.
-    pub fn stream_reset(&self, label: &'static str) {
+    pub(crate) fn stream_reset(&self, label: &'static str) {
         self.streams_reset.add(label);
     }
 

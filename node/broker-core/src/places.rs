@@ -78,7 +78,7 @@ impl Places {
     }
 
     /// Replaces the nodes that will not come back.
-    pub fn set_forgotten(&self, nodes: BTreeSet<NodeKey>) {
+    pub(crate) fn set_forgotten(&self, nodes: BTreeSet<NodeKey>) {
         *self.forgotten.write() = Arc::new(nodes);
     }
 
@@ -108,17 +108,9 @@ impl Places {
         (is_known || self.strangers.are_placed()) && !self.in_region(node)
     }
 
-    /// Whether two nodes are of one region.
-    #[must_use]
-    pub fn are_together(&self, one: NodeKey, other: NodeKey) -> bool {
-        let known = self.known.read();
-        let region = |node| known.nodes.get(&node).map(|place: &Place| &place.region);
-        region(one).is_some_and(|of| region(other) == Some(of))
-    }
-
     /// Whether a node of another region stands within a circle.
     #[must_use]
-    pub fn is_any_beyond(&self, circle: &Circle) -> bool {
+    pub(crate) fn is_any_beyond(&self, circle: &Circle) -> bool {
         let known = self.known.read();
         let own = known.own.and_then(|own| known.nodes.get(&own)).map(|place| &place.region);
         let mut others = known.nodes.values().filter(|place| Some(&place.region) != own);
@@ -138,7 +130,11 @@ impl Places {
 
     /// Where a message was published; `client` is where its client last was.
     #[must_use]
-    pub fn position_of_message(&self, message: &Message, client: Option<Point>) -> Option<Point> {
+    pub(crate) fn position_of_message(
+        &self,
+        message: &Message,
+        client: Option<Point>,
+    ) -> Option<Point> {
         said_in(message).or(client).or_else(|| self.position_of(message.id.node))
     }
 
@@ -179,7 +175,5 @@ mod tests {
         places.set(NodeKey(1), nodes.collect());
         let found: Vec<bool> = (1..=4).map(|node| places.in_region(NodeKey(node))).collect();
         assert_eq!(found, [true, true, false, false]);
-        assert!(places.are_together(NodeKey(1), NodeKey(2)));
-        assert!(!places.are_together(NodeKey(4), NodeKey(4)));
     }
 }

@@ -135,7 +135,7 @@ impl Planner {
 
     /// As [`plan`](Self::plan), for a message that came from another node, which says how far it
     /// goes.
-    pub fn plan_from(
+    pub(crate) fn plan_from(
         &mut self,
         message: &Arc<Message>,
         origin: Origin<'_>,

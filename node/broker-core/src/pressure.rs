@@ -87,7 +87,7 @@ impl Pressure {
 
     /// Whether some session is full.
     #[must_use]
-    pub fn is_any_full(&self) -> bool {
+    pub(crate) fn is_any_full(&self) -> bool {
         self.count_full.load(Ordering::Relaxed) > 0
     }
 

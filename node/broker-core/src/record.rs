@@ -28,7 +28,7 @@ struct WillExtras {
 /// The stored form of a Will. Behind its properties stands its name, if it has one: a version that
 /// knows of none reads no further.
 #[must_use]
-pub fn will_to_record(will: &Will) -> WillRecord {
+pub(crate) fn will_to_record(will: &Will) -> WillRecord {
     let extras = WillExtras {
         message_expiry_secs: will.message_expiry_secs,
         properties: will.properties.clone(),
@@ -46,14 +46,6 @@ pub fn will_to_record(will: &Will) -> WillRecord {
         delay_secs: will.delay_secs,
         properties: extras.into(),
     }
-}
-
-/// The Will of a record.
-///
-/// # Errors
-/// A record that is not a Will.
-pub fn will_from_record(record: &WillRecord) -> Result<Will, BadRecord> {
-    will_and_origin_from_record(record).map(|(will, _)| will)
 }
 
 /// The Will of a record, and the bytes that follow its id.
@@ -92,7 +84,7 @@ fn handling_from_bits(bits: u8) -> Option<(RetainHandling, bool)> {
 
 /// The stored form of a client's subscription, which was made on the control stream or another one.
 #[must_use]
-pub fn subscription_to_record(
+pub(crate) fn subscription_to_record(
     client: &ClientKey,
     filter: &TopicFilter,
     subscription: &Subscription,
@@ -115,7 +107,7 @@ pub fn subscription_to_record(
 /// What must be known of a client to plan messages for a subscription of it: whom it leaves out, if
 /// it asked for No Local, or who it is, for those of a group who are chosen by that.
 #[must_use]
-pub fn planned_as(
+pub(crate) fn planned_as(
     client: &ClientKey,
     filter: &TopicFilter,
     subscription: &Subscription,
@@ -131,7 +123,7 @@ pub fn planned_as(
 ///
 /// # Errors
 /// A record that is not a subscription.
-pub fn subscription_from_record(
+pub(crate) fn subscription_from_record(
     record: &SubscriptionRecord,
 ) -> Result<(Subscription, bool), BadRecord> {
     const NAME: &str = "subscription";
@@ -150,7 +142,7 @@ pub fn subscription_from_record(
 
 /// The replicated form of a subscription.
 #[must_use]
-pub fn subscription_to_entry(
+pub(crate) fn subscription_to_entry(
     filter: &TopicFilter,
     subscription: &Subscription,
     on_stream: bool,
@@ -170,7 +162,7 @@ pub fn subscription_to_entry(
 ///
 /// # Errors
 /// An entry that is not a subscription.
-pub fn subscription_from_entry(
+pub(crate) fn subscription_from_entry(
     entry: &SubscriptionEntry,
 ) -> Result<(TopicFilter, Subscription, bool), BadRecord> {
     const NAME: &str = "subscription";
@@ -383,7 +375,10 @@ impl ForwardRecord {
 ///
 /// # Errors
 /// A record that is not a message.
-pub fn message_from_afar(record: MessageRecord, row: MessageId) -> Result<Arc<Message>, BadRecord> {
+pub(crate) fn message_from_afar(
+    record: MessageRecord,
+    row: MessageId,
+) -> Result<Arc<Message>, BadRecord> {
     let mut message = message_from_record(record)?;
     message.row = Some(Box::new(row));
     Ok(Arc::new(message))

@@ -270,7 +270,7 @@ impl NodeShared {
 
     /// The first number of sessions, and position in queues, that this life gave.
     #[must_use]
-    pub fn life_floor(&self) -> u64 {
+    pub(crate) fn life_floor(&self) -> u64 {
         u64::from(self.incarnation) << LIFE_BITS
     }
 
@@ -374,21 +374,21 @@ impl NodeShared {
 
     /// The name of the next message this node accepts.
     #[must_use]
-    pub fn next_message_id(&self) -> MessageId {
+    pub(crate) fn next_message_id(&self) -> MessageId {
         let seq = self.message_seq.fetch_add(1, Ordering::Relaxed);
         MessageId { node: self.node, incarnation: self.incarnation, seq }
     }
 
     /// A name that says nothing of order, as for a Will that other nodes keep as well.
     #[must_use]
-    pub fn next_will_id(&self) -> MessageId {
+    pub(crate) fn next_will_id(&self) -> MessageId {
         let id = self.next_message_id();
         MessageId { seq: id.seq | MessageId::WILL, ..id }
     }
 
     /// The next position in the queues of this node.
     #[must_use]
-    pub fn next_queue_seq(&self) -> u64 {
+    pub(crate) fn next_queue_seq(&self) -> u64 {
         self.queue_seq.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -406,7 +406,7 @@ impl NodeShared {
 
     /// The number of the next session.
     #[must_use]
-    pub fn next_session_no(&self) -> SessionNo {
+    pub(crate) fn next_session_no(&self) -> SessionNo {
         SessionNo(self.session_no.fetch_add(1, Ordering::Relaxed))
     }
 
@@ -446,12 +446,6 @@ impl NodeShared {
         Hlc(kept.0.saturating_add(1 + self.next_queue_seq() % 1_024))
     }
 
-    /// Takes note of a stamp given elsewhere: those given from now on are greater, unless it is more
-    /// than ten seconds ahead of the clock.
-    pub fn note_stamp(&self, stamp: Hlc) {
-        self.stamp.fetch_max(stamp.0, Ordering::Relaxed);
-    }
-
     /// By how many milliseconds a peer's wall clock is ahead of this node's, less the delay of the path
     /// from it. `None` if it has not told its clock.
     #[must_use]
@@ -466,7 +460,7 @@ impl NodeShared {
     }
 
     /// Replaces the nodes that keep retained messages with us.
-    pub fn set_peers(&self, peers: Vec<NodeKey>) {
+    pub(crate) fn set_peers(&self, peers: Vec<NodeKey>) {
         *self.peers.write() = peers.into();
     }
 }
@@ -512,9 +506,6 @@ mod tests {
         let second = NodeShared::new(NodeKey(1), 2, TopicRules::default());
         assert!(first.stamp(UnixMillis(5)) < first.stamp(UnixMillis(5)));
         assert!(first.stamp(UnixMillis(9)) < first.stamp(UnixMillis(3)));
-        let stored = first.stamp(UnixMillis(5_000));
-        second.note_stamp(stored);
-        assert!(stored < second.stamp(UnixMillis(1)), "the clock was set back");
         assert!(first.next_queue_seq() < first.next_queue_seq());
         assert!(first.next_queue_seq() < second.next_queue_seq());
         assert!(first.next_session_no() < second.next_session_no());

@@ -250,14 +250,6 @@ impl<'s> Connection<'s> {
         self.wait(ticket).await
     }
 
-    /// Sends SUBSCRIBE without waiting. Its answer is an [`Event::Subscribed`].
-    ///
-    /// # Errors
-    /// A filter is invalid.
-    pub fn begin_subscribe(&mut self, filters: &[(&str, QoS)]) -> Result<Ticket, NetError> {
-        Ok(self.session.subscribe(filters)?)
-    }
-
     /// Says goodbye and closes.
     ///
     /// # Errors

@@ -133,7 +133,7 @@ impl ClientSession {
     }
 
     /// A transport is open: CONNECT is due.
-    pub fn handle_connected(&mut self, now: Millis) {
+    pub(crate) fn handle_connected(&mut self, now: Millis) {
         self.handle_closed();
         self.phase = Phase::Opening;
         self.last_transmit = now;
@@ -329,7 +329,7 @@ impl ClientSession {
     }
 
     /// The transport is a further stream of a connection that was accepted with these bounds.
-    pub fn handle_joined(&mut self, receive_maximum: u16, packet_bytes_max: usize) {
+    pub(crate) fn handle_joined(&mut self, receive_maximum: u16, packet_bytes_max: usize) {
         self.handle_closed();
         self.phase = Phase::Open;
         // The control stream keeps the connection alive.

@@ -103,7 +103,7 @@ impl Member {
 
     /// The same member, which follows the addresses of these host names.
     #[must_use]
-    pub fn with_names(self, names: NameWatch) -> Self {
+    pub(crate) fn with_names(self, names: NameWatch) -> Self {
         Self { names, ..self }
     }
 
@@ -127,7 +127,7 @@ impl Member {
     }
 
     /// The core, for commands. What they cause is done by the next [`recv`](Self::recv).
-    pub fn core_mut(&mut self) -> &mut MeshCore {
+    pub(crate) fn core_mut(&mut self) -> &mut MeshCore {
         &mut self.core
     }
 

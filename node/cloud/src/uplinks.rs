@@ -137,7 +137,7 @@ impl Uplinks {
 
     /// The snapshots.
     #[must_use]
-    pub fn status_reader(&self) -> watch::Receiver<Status> {
+    pub(crate) fn status_reader(&self) -> watch::Receiver<Status> {
         self.status.subscribe()
     }
 

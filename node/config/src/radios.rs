@@ -176,7 +176,7 @@ impl RadioTopic {
 
     /// Whether it needs the position of a message.
     #[must_use]
-    pub fn has_geohash(&self) -> bool {
+    pub(crate) fn has_geohash(&self) -> bool {
         self.parts.iter().any(|it| matches!(it, TopicPart::Geohash(_)))
     }
 }

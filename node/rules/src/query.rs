@@ -117,12 +117,6 @@ impl Query {
         Ok(Some(Vec::new()))
     }
 
-    /// The time from one window's end to the next, in milliseconds.
-    #[must_use]
-    pub fn window_step(&self) -> Option<u64> {
-        self.statement.window.as_ref().map(|window| window.step)
-    }
-
     /// When a window closes next after `now`.
     pub(crate) fn next_closing(&self, now: u64) -> Option<u64> {
         let window = self.statement.window.as_ref()?;

@@ -27,7 +27,7 @@ const OID_UID: Oid<'static> = oid!(0.9.2342.19200300.100.1.1);
 
 /// A certificate that was verified here, or by a trusted proxy.
 #[derive(Debug, Clone)]
-pub struct PeerCertificate {
+pub(crate) struct PeerCertificate {
     facts: Certificate,
     proof: Proof,
 }
@@ -57,7 +57,7 @@ impl Access {
     ///
     /// # Errors
     /// Why the client is refused.
-    pub async fn check_certificate(
+    pub(crate) async fn check_certificate(
         &self,
         live: &Arc<Live>,
         chain: &[CertificateDer<'static>],
@@ -90,7 +90,7 @@ impl Access {
 impl PeerCertificate {
     /// A certificate of which only the common name is known.
     #[must_use]
-    pub fn named(common_name: Arc<str>) -> Self {
+    pub(crate) fn named(common_name: Arc<str>) -> Self {
         Self {
             facts: Certificate { common_name: Some(common_name), ..Certificate::default() },
             proof: Proof::Proxy,
@@ -133,7 +133,7 @@ impl PeerCertificate {
 
     /// The subject's common name, if it has exactly one.
     #[must_use]
-    pub fn common_name(&self) -> Option<&Arc<str>> {
+    pub(crate) fn common_name(&self) -> Option<&Arc<str>> {
         self.facts.common_name.as_ref()
     }
 

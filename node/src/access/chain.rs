@@ -23,7 +23,7 @@ const NAMELESS: &str = "the credentials name no client, and anonymous clients ar
 
 /// The access settings of one listener.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct ListenerAccess {
+pub(crate) struct ListenerAccess {
     /// The names of its links; empty for the whole chain.
     pub links: Arc<[String]>,
     /// The prefix of its clients' topics.
@@ -32,7 +32,7 @@ pub struct ListenerAccess {
 
 /// A client's attempt to connect.
 #[derive(Clone)]
-pub struct Attempt {
+pub(crate) struct Attempt {
     /// Its ClientId, which may be empty.
     pub client_id: String,
     /// Its User Name, not yet verified.
@@ -55,7 +55,7 @@ pub struct Attempt {
 
 /// The result of the chain.
 #[derive(Debug)]
-pub struct Verdict {
+pub(crate) struct Verdict {
     /// The principal, which is empty for an anonymous client; or the reason code and the cause.
     pub principal: Result<Arc<str>, (ReasonCode, String)>,
     /// The link that decided; `None` if all passed.
@@ -67,7 +67,7 @@ pub struct Verdict {
 impl ListenerAccess {
     /// The settings of a listener whose configuration was checked.
     #[must_use]
-    pub fn of(section: &ListenerSection) -> Self {
+    pub(crate) fn of(section: &ListenerSection) -> Self {
         // An invalid template renders no prefix for anyone, so every client would be refused.
         let unfilled =
             || Template::of_parts(vec![verge_access::template::Part::Value(String::new())]);
@@ -83,7 +83,7 @@ impl ListenerAccess {
 impl Attempt {
     /// What the transport has established.
     #[must_use]
-    pub fn login(&self) -> Login {
+    pub(crate) fn login(&self) -> Login {
         let mut login = Login { behind_proxy: self.behind_proxy, ..Login::default() };
         if let Some(certificate) = &self.certificate {
             certificate.add_to(&mut login);
@@ -109,16 +109,7 @@ impl Access {
     ///
     /// `connect` is `None` if the first packet is no valid CONNECT. With a chain, the shard then
     /// refuses the client whatever it makes of the packet.
-    pub async fn admit(
-        self: &Arc<Self>,
-        attempt: Attempt,
-        connect: Option<&Connect<'_>>,
-    ) -> Option<Box<Admission>> {
-        self.admit_in(&Context::default(), attempt, connect).await
-    }
-
-    /// The same on a listener that gives its clients this context.
-    pub(crate) async fn admit_in(
+    pub(crate) async fn admit(
         self: &Arc<Self>,
         listener: &Context,
         mut attempt: Attempt,
@@ -167,7 +158,7 @@ impl Access {
     }
 
     /// Runs the chain. Call it on the access runtime.
-    pub async fn authenticate(&self, attempt: &Attempt) -> Verdict {
+    pub(crate) async fn authenticate(&self, attempt: &Attempt) -> Verdict {
         let (state, transport) = (self.state(), attempt.login());
         let (mut link, mut result) = (None, None);
         for candidate in state.links_for(attempt) {

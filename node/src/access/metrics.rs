@@ -12,7 +12,7 @@ const RESULTS: [&str; 4] = ["allow", "deny", "pass", "failed"];
 impl Access {
     /// The counters in Prometheus's text format.
     #[must_use]
-    pub fn metrics(&self) -> String {
+    pub(crate) fn metrics(&self) -> String {
         let state = self.state();
         let denied = [Action::Publish, Action::Subscribe, Action::Receive]
             .map(|it| (vec![("action", it.as_str())], self.denials.get(it)));

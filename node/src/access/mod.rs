@@ -36,7 +36,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod trust_roots;
-pub mod users;
+pub(crate) mod users;
 mod warnings;
 mod witness;
 
@@ -57,13 +57,13 @@ use verge_runtime::clock::Clock;
 use verge_runtime::files;
 use verge_service::access::ocsp::Ocsp;
 
-pub use self::certificate::PeerCertificate;
+pub(crate) use self::certificate::PeerCertificate;
 pub(crate) use self::chain::unchecked;
-pub use self::chain::{Attempt, ListenerAccess, Verdict};
+pub(crate) use self::chain::{Attempt, ListenerAccess};
 use self::passwords::Hashing;
 pub(crate) use self::realms::Realms;
 pub(crate) use self::sources::slips;
-pub use self::state::State;
+pub(crate) use self::state::State;
 use self::witness::NodeWitness;
 use crate::mailbox::shard::ShardMailbox;
 
@@ -71,7 +71,7 @@ use crate::mailbox::shard::ShardMailbox;
 const BLOCKING_THREADS_MAX: usize = 300;
 
 /// The access control of a node, shared by its threads.
-pub struct Access {
+pub(crate) struct Access {
     this: Weak<Self>,
     state: ArcSwap<State>,
     directory: Arc<Directory>,
@@ -88,14 +88,14 @@ pub struct Access {
 }
 
 /// The runtime of [`Access`]. Dropping it abandons running requests without waiting for them.
-pub struct AccessRuntime(Option<Runtime>);
+pub(crate) struct AccessRuntime(Option<Runtime>);
 
 impl AccessRuntime {
     /// Starts the runtime.
     ///
     /// # Errors
     /// The system gives no thread.
-    pub fn start() -> io::Result<Self> {
+    pub(crate) fn start() -> io::Result<Self> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         builder.worker_threads(1).max_blocking_threads(BLOCKING_THREADS_MAX).thread_name("access");
         builder.enable_all().build().map(|runtime| Self(Some(runtime)))
@@ -103,7 +103,7 @@ impl AccessRuntime {
 
     /// A handle to spawn tasks with.
     #[must_use]
-    pub fn handle(&self) -> &Handle {
+    pub(crate) fn handle(&self) -> &Handle {
         self.0.as_ref().expect("the runtime lives until it is dropped").handle()
     }
 }
@@ -121,7 +121,7 @@ impl Access {
     ///
     /// # Errors
     /// One line that names the key, the file and the cause.
-    pub fn new(
+    pub(crate) fn new(
         config: &Config,
         runtime: &AccessRuntime,
         clock: Clock,
@@ -147,7 +147,7 @@ impl Access {
     }
 
     /// Sends the policy to the shards, now and after every change. The data directory must be open.
-    pub fn serve(&self, shards: Arc<[ShardMailbox]>) {
+    pub(crate) fn serve(&self, shards: Arc<[ShardMailbox]>) {
         self.shards.get_or_init(|| shards);
         if let Some(this) = self.this.upgrade() {
             this.watch_files();
@@ -159,12 +159,12 @@ impl Access {
     ///
     /// # Errors
     /// As [`Access::new`].
-    pub fn prepare(&self, config: &Config) -> Result<State, String> {
+    pub(crate) fn prepare(&self, config: &Config) -> Result<State, String> {
         State::load(config, Some(&self.state.load()))
     }
 
     /// Puts a prepared configuration into effect.
-    pub fn commit(self: &Arc<Self>, state: State) {
+    pub(crate) fn commit(self: &Arc<Self>, state: State) {
         self.witness.set_password_files(state.apply_files());
         self.state.store(Arc::new(state));
         self.watch_files();
@@ -172,7 +172,7 @@ impl Access {
     }
 
     /// Sends the current policy to every shard, which then reviews its connections.
-    pub fn publish(&self) {
+    pub(crate) fn publish(&self) {
         let _turn = self.publishing.lock();
         self.directory.set_loose_names(self.state.load().has_loose_names());
         self.directory.set_login_rights(self.state.load().has_login_rights());
@@ -190,7 +190,7 @@ impl Access {
 
     /// The current policy.
     #[must_use]
-    pub fn policy(&self) -> Policy {
+    pub(crate) fn policy(&self) -> Policy {
         let (directory, denials) = (Arc::clone(&self.directory), Arc::clone(&self.denials));
         let witness = Some(Arc::clone(&self.witness) as _);
         Policy { directory, witness, denials, ..self.state.load().policy() }
@@ -202,30 +202,30 @@ impl Access {
 
     /// The built-in database.
     #[must_use]
-    pub fn directory(&self) -> &Arc<Directory> {
+    pub(crate) fn directory(&self) -> &Arc<Directory> {
         &self.directory
     }
 
     /// The configuration in effect.
     #[must_use]
-    pub fn state(&self) -> Arc<State> {
+    pub(crate) fn state(&self) -> Arc<State> {
         self.state.load_full()
     }
 
     /// The users of `auth.users_file`.
     #[must_use]
-    pub fn users(&self) -> Option<Arc<Authn>> {
+    pub(crate) fn users(&self) -> Option<Arc<Authn>> {
         self.state.load().users.as_ref().map(|file| Arc::clone(&file.authn))
     }
 
     /// The OCSP client for client certificates, if it is enabled.
     #[must_use]
-    pub fn ocsp(&self) -> Option<&Arc<Ocsp>> {
+    pub(crate) fn ocsp(&self) -> Option<&Arc<Ocsp>> {
         self.ocsp.as_ref()
     }
 
     /// Puts a shard's question to its back end, and mails the answer to `shard`.
-    pub fn answer(&self, inquiry: Inquiry, shard: ShardMailbox) {
+    pub(crate) fn answer(&self, inquiry: Inquiry, shard: ShardMailbox) {
         let (Some(this), state) = (self.this.upgrade(), self.state.load_full()) else { return };
         self.runtime.spawn(async move {
             let (client, mountpoint) = (inquiry.client(), inquiry.mountpoint.as_deref());
@@ -236,7 +236,11 @@ impl Access {
     }
 
     /// Decides a request as a shard would. Returns whether it is allowed, and what decided.
-    pub async fn explain(&self, client: &Client<'_>, request: &Request<'_>) -> (bool, String) {
+    pub(crate) async fn explain(
+        &self,
+        client: &Client<'_>,
+        request: &Request<'_>,
+    ) -> (bool, String) {
         let (is_allowed, by) = self.decide(client, request).await;
         (is_allowed == Some(true), by)
     }
@@ -280,7 +284,7 @@ impl Access {
     }
 
     /// Runs a task on the access runtime. `None` if the node is shutting down.
-    pub async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {

@@ -15,7 +15,7 @@ use super::passwords::{PasswordFile, PasswordFiles};
 use super::sources::Sources;
 
 /// A configuration whose files were read. A reload replaces it as a whole.
-pub struct State {
+pub(crate) struct State {
     pub(super) links: Vec<Link>,
     pub(super) sources: Sources,
     /// `auth.users_file`.
@@ -80,19 +80,19 @@ impl State {
 
     /// Settings that are probably not what the operator meant.
     #[must_use]
-    pub fn warnings(&self) -> &[String] {
+    pub(crate) fn warnings(&self) -> &[String] {
         &self.warnings
     }
 
     /// Whether listeners run an authentication chain.
     #[must_use]
-    pub fn has_chain(&self) -> bool {
+    pub(crate) fn has_chain(&self) -> bool {
         !self.links.is_empty()
     }
 
     /// Whether the chain has a link of this type.
     #[must_use]
-    pub fn authenticates_by(&self, kind: BackendKind) -> bool {
+    pub(crate) fn authenticates_by(&self, kind: BackendKind) -> bool {
         self.links.iter().any(|link| link.section.kind == kind)
     }
 

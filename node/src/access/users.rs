@@ -16,7 +16,7 @@ use verge_access::password::{Authn, PasswordCheck, PasswordVerdict};
 use verge_runtime::clock::Clock;
 use verge_service::access::users_file;
 
-pub use self::salt_secret::load_salt_secret;
+pub(crate) use self::salt_secret::load_salt_secret;
 
 /// Threads that check passwords: a storm of clients leaves the other cores to those that are served.
 const THREADS: usize = 2;
@@ -32,7 +32,7 @@ struct Job {
 
 /// The threads. They end with the last handle.
 #[derive(Clone)]
-pub struct PasswordThreads {
+pub(crate) struct PasswordThreads {
     jobs: SyncSender<Job>,
 }
 
@@ -41,7 +41,7 @@ impl PasswordThreads {
     ///
     /// # Errors
     /// The system gives no thread.
-    pub fn spawn(authn: &Arc<Authn>, clock: Clock) -> io::Result<Self> {
+    pub(crate) fn spawn(authn: &Arc<Authn>, clock: Clock) -> io::Result<Self> {
         let (jobs, waiting) = sync_channel::<Job>(QUEUE_MAX);
         let waiting = Arc::new(Mutex::new(waiting));
         for index in 0..THREADS {
@@ -57,7 +57,11 @@ impl PasswordThreads {
     }
 
     /// Lets a password be checked; `done` is called on another thread, or at once if too many wait.
-    pub fn check(&self, check: PasswordCheck, done: impl FnOnce(PasswordVerdict) + Send + 'static) {
+    pub(crate) fn check(
+        &self,
+        check: PasswordCheck,
+        done: impl FnOnce(PasswordVerdict) + Send + 'static,
+    ) {
         use std::sync::mpsc::TrySendError;
         let job = Job { check, done: Box::new(done) };
         if let Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) =

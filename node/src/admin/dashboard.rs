@@ -24,7 +24,7 @@ const TYPES: [(&str, &str); 4] = [
 ];
 
 /// What the dashboard needs of a node, beyond the API.
-pub struct Dashboard {
+pub(crate) struct Dashboard {
     map_tiles: Option<String>,
     /// The Content-Security-Policy: nothing but map tiles comes from elsewhere.
     policy: String,
@@ -47,7 +47,7 @@ pub(super) struct Identity {
 impl Dashboard {
     /// `map_tiles` is the URL template of `admin.map_tiles`.
     #[must_use]
-    pub fn new(map_tiles: Option<String>) -> Self {
+    pub(crate) fn new(map_tiles: Option<String>) -> Self {
         let origin = map_tiles.as_deref().and_then(|text| url::Url::parse(text).ok());
         let origin = origin
             .map(|url| format!(" {}", url.origin().ascii_serialization()))

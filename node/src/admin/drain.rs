@@ -19,7 +19,7 @@ const PROGRESS_WAIT: Duration = Duration::from_millis(500);
 
 /// `GET /api/v1/drain`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
-pub struct DrainAnswer {
+pub(crate) struct DrainAnswer {
     /// Whether the node takes no clients, and gives away those it has.
     draining: bool,
     /// Clients that are still served.
@@ -49,7 +49,7 @@ pub(super) struct DrainState {
 /// What is asked for.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-pub struct DrainQuery {
+pub(crate) struct DrainQuery {
     /// The node runs on when it is empty.
     #[serde(default)]
     stay: bool,
@@ -110,7 +110,7 @@ async fn answer(admin: &Admin) -> Result<DrainState, ApiError> {
 
 /// What an operator wants of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Wanted {
+pub(crate) enum Wanted {
     /// That it serves.
     #[default]
     Serving,

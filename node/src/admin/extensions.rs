@@ -15,7 +15,7 @@ use super::Shared;
 
 /// An entry of `GET /api/v1/delayed`
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
-pub struct DelayedAnswer {
+pub(crate) struct DelayedAnswer {
     /// When it is published.
     due_at: String,
     /// Its name.

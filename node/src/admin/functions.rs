@@ -254,8 +254,7 @@ pub(super) async fn test(Body(test): Body<FunctionTest>) -> Result<Json<TrialRep
     let call = if timer { Call::default() } else { message };
     let (module, spec) = function.parse().map_err(invalid)?;
     let report = blocking(move || {
-        Trial::new("test", spec, module)
-            .map(|mut it| it.call_as(&principal, realm.as_deref(), call))
+        Trial::new("test", spec, module).map(|mut it| it.call(&principal, realm.as_deref(), call))
     })
     .await?;
     report.map(Json).map_err(invalid)

@@ -1,13 +1,11 @@
 //! The probes, `/api/v1/node` and `/api/v1/reload`.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
+use axum::Json;
 use axum::extract::{Query as UrlQuery, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use axum::{Json, Router};
 use verge_broker_core::shard::api::Query;
 use verge_service::admin::page::ApiError;
 use verge_service::fleet::status::ReadyQuery;
@@ -138,21 +136,6 @@ pub(super) async fn reload(State(admin): Shared) -> Result<Json<ReloadAnswer>, A
         .unwrap_or_default();
     // A shard reads its mail in order, so it has the new policy when it answers.
     admin.ask(Query::Drain).await.map(|_| Json(ReloadAnswer { reloaded, since_start }))
-}
-
-/// Serves nothing but whether the process runs and serves; for processes with another API.
-pub fn health_routes(ready: Arc<AtomicBool>) -> Router {
-    let readyz = move || {
-        let ready = ready.load(Ordering::Acquire);
-        async move {
-            if ready {
-                (StatusCode::OK, "ready\n")
-            } else {
-                (StatusCode::SERVICE_UNAVAILABLE, "not ready\n")
-            }
-        }
-    };
-    Router::new().route("/healthz", get(async || "ok\n")).route("/readyz", get(readyz))
 }
 
 #[cfg(test)]

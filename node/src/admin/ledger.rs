@@ -3,7 +3,7 @@
 //!
 //! `?scope=mesh` returns the sum over all members that respond ([`self::mesh`]).
 
-pub mod mesh;
+pub(crate) mod mesh;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,12 +35,12 @@ use crate::mesh::view::{MemberView, MeshView};
 const TRIMS_WITHIN: Duration = Duration::from_millis(250);
 
 /// Sessions named for holding the most, by messages and by bytes: what fits a screen.
-pub const HOLDERS_MAX: usize = 10;
+pub(crate) const HOLDERS_MAX: usize = 10;
 
 /// `GET /api/v1/ledger`
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub struct LedgerAnswer {
+pub(crate) struct LedgerAnswer {
     /// The node whose books these are.
     pub node_id: String,
     /// All classes together.
@@ -61,7 +61,7 @@ pub struct LedgerAnswer {
 /// Debts opened, settled and held.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub struct BooksAnswer {
+pub(crate) struct BooksAnswer {
     /// By origin.
     pub opened: OpenedAnswer,
     /// By outcome.
@@ -77,7 +77,7 @@ pub struct BooksAnswer {
 /// How debts came.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub struct OpenedAnswer {
+pub(crate) struct OpenedAnswer {
     /// Held by an earlier incarnation of the node.
     pub recovered: u64,
     /// Of messages that were accepted.
@@ -91,7 +91,7 @@ pub struct OpenedAnswer {
 /// How debts ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub struct SettledAnswer {
+pub(crate) struct SettledAnswer {
     /// Acknowledged by the client.
     pub delivered: u64,
     /// The message or the session expired.
@@ -113,7 +113,7 @@ pub struct SettledAnswer {
 /// The outbox.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub struct UplinkAnswer {
+pub(crate) struct UplinkAnswer {
     /// Rows ever put into it.
     pub selected: u64,
     /// Rows the cloud tier has.
@@ -125,7 +125,7 @@ pub struct UplinkAnswer {
 /// The sessions that hold the most, the first the most of all; at most [`HOLDERS_MAX`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub struct HoldersAnswer {
+pub(crate) struct HoldersAnswer {
     /// By messages.
     pub by_messages: Vec<HolderAnswer>,
     /// By bytes.
@@ -135,7 +135,7 @@ pub struct HoldersAnswer {
 /// A session that holds much.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub struct HolderAnswer {
+pub(crate) struct HolderAnswer {
     /// Whose it is.
     pub client: String,
     /// The node that has it.
@@ -154,7 +154,7 @@ pub struct HolderAnswer {
 /// What waits elsewhere than in sessions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub struct WaitingAnswer {
+pub(crate) struct WaitingAnswer {
     /// For other nodes, in all forward logs.
     pub forward_messages: u64,
     /// By node and class.
@@ -175,7 +175,7 @@ pub struct WaitingAnswer {
 /// A forward log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub struct ForwardAnswer {
+pub(crate) struct ForwardAnswer {
     /// The node it is for.
     pub node: String,
     /// The class of its messages.
@@ -208,7 +208,7 @@ impl BooksAnswer {
     }
 
     /// Adds another node's.
-    pub fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         let (mine, others) = (&mut self.opened, &other.opened);
         mine.recovered += others.recovered;
         mine.accepted += others.accepted;
@@ -234,7 +234,7 @@ impl BooksAnswer {
 impl HoldersAnswer {
     /// The greatest of `all`.
     #[must_use]
-    pub fn of(mut all: Vec<HolderAnswer>) -> Self {
+    pub(crate) fn of(mut all: Vec<HolderAnswer>) -> Self {
         let mut top = |measure: fn(&HolderAnswer) -> u64| {
             all.sort_by(|a, b| measure(b).cmp(&measure(a)).then_with(|| a.client.cmp(&b.client)));
             all.iter().take(HOLDERS_MAX).cloned().collect()

@@ -19,7 +19,6 @@ use verge_storage::{LogKey, Store};
 
 use super::mesh_wide::NodeQuery;
 // The macro that describes a route has made this public in a release.
-pub use super::nearest::__path_nearest;
 use super::{Admin, Shared};
 use crate::mesh::view::MemberView;
 
@@ -37,7 +36,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// An entry of `GET /api/v1/members`
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
-pub struct MemberAnswer {
+pub(crate) struct MemberAnswer {
     #[serde(flatten)]
     member: MemberView,
     /// What this node keeps for it until it has custody, by class.
@@ -46,7 +45,7 @@ pub struct MemberAnswer {
 
 /// Messages of one class that are kept for a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-pub struct CustodyAnswer {
+pub(crate) struct CustodyAnswer {
     /// Their class.
     pub class: &'static str,
     /// How many.

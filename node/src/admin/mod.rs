@@ -9,25 +9,25 @@ pub(crate) mod alarms;
 mod catch_up;
 mod cloud;
 pub(crate) mod custody;
-pub mod dashboard;
+pub(crate) mod dashboard;
 mod dead_letters;
 mod deletions;
-pub mod drain;
-pub mod extensions;
+pub(crate) mod drain;
+pub(crate) mod extensions;
 mod files;
 pub(crate) mod fleet;
 pub(crate) mod functions;
 mod health;
 pub(crate) mod history;
-pub mod ledger;
-pub mod members;
+pub(crate) mod ledger;
+pub(crate) mod members;
 mod mesh_wide;
 mod messages;
 mod nearest;
 pub(crate) mod offline;
-pub mod openapi;
+pub(crate) mod openapi;
 mod overview;
-pub mod packet_trace;
+pub(crate) mod packet_trace;
 mod queues;
 pub(crate) mod rules;
 mod scrape;
@@ -35,13 +35,13 @@ mod sessions;
 mod settings;
 pub(crate) mod shortage;
 mod sites;
-pub mod storage;
+pub(crate) mod storage;
 mod terminals;
 mod things;
 mod topics;
 mod usage;
 mod v2x;
-pub mod views;
+pub(crate) mod views;
 mod warnings;
 mod whole_mesh;
 
@@ -64,7 +64,6 @@ use verge_broker_core::shard::api::{Answer, Command, Query, ShardCounts};
 use verge_broker_core::shared::NodeShared;
 use verge_broker_types::ids::ShardIndex;
 use verge_service::access::settings::Settings;
-use verge_service::admin::guard::Guard;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 use verge_service::admin::remote::Remote;
 use verge_storage::Store;
@@ -72,9 +71,8 @@ use verge_storage_rocksdb::{RocksStore, WriterHandle};
 
 use self::dashboard::Dashboard;
 use self::drain::Wanted;
-pub use self::health::health_routes;
 use self::sessions::clients;
-pub use self::sessions::{find, handovers};
+pub(crate) use self::sessions::{find, handovers};
 use self::views::NodeAnswer;
 use crate::access::Access;
 use crate::listener::inner::InnerListener;
@@ -87,7 +85,7 @@ use crate::reload::Listeners;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the API knows, or whom it asks.
-pub struct Admin {
+pub(crate) struct Admin {
     /// What does not change about the node.
     pub node: NodeAnswer,
     /// What shards and hub share.
@@ -118,8 +116,6 @@ pub struct Admin {
     pub functions: Arc<crate::functions::Functions>,
     /// Its replicated settings.
     pub settings: Arc<Settings>,
-    /// Who may use this API.
-    pub guard: Arc<Guard>,
     /// Asks other nodes.
     pub remote: Arc<Remote>,
     /// Connects the API's callers as MQTT clients.
@@ -137,7 +133,7 @@ type Paged<T> = Result<Json<Page<T>>, ApiError>;
 type Api = OpenApiRouter<Arc<Admin>>;
 
 /// The routes of a node.
-pub fn routes(admin: Arc<Admin>) -> Router {
+pub(crate) fn routes(admin: Arc<Admin>) -> Router {
     let between_nodes = admin.listeners.fleet().map(|it| {
         verge_service::fleet::routes::routes(Arc::clone(it), Arc::<Admin>::clone(&admin))
     });
@@ -262,7 +258,7 @@ impl Admin {
 
     /// By how much the books are off for some time; 0: they balance.
     #[must_use]
-    pub fn off_by(&self) -> i64 {
+    pub(crate) fn off_by(&self) -> i64 {
         self.off_by.load(Ordering::Relaxed)
     }
 

@@ -6,7 +6,7 @@ use verge_service::admin::page::ErrorAnswer;
 
 /// The description.
 #[must_use]
-pub fn document() -> Value {
+pub(crate) fn document() -> Value {
     // A parameter that may contain slashes is `{*name}` for the router, and `{name}` here.
     let text = super::api().into_openapi().to_json().unwrap_or_default();
     let mut document: Value = serde_json::from_str(&text.replace("/{*", "/{")).unwrap_or_default();

@@ -14,7 +14,6 @@ use verge_service::admin::remote::Call;
 use super::ledger::mesh::Unanswered;
 use super::mesh_wide::without;
 use super::{Admin, Shared};
-pub use crate::packet_trace::{Direction, PacketTraces};
 use crate::packet_trace::{PACKETS_MAX, TracedPacket};
 
 const SECONDS_MAX: u64 = 600;

@@ -4,8 +4,8 @@
 //! store, ordered by client, up to the requested page.
 
 pub(crate) mod clients;
-pub mod find;
-pub mod handovers;
+pub(crate) mod find;
+pub(crate) mod handovers;
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;

@@ -22,7 +22,7 @@ use crate::mesh::view::MeshView;
 
 /// `GET /api/v1/storage`
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
-pub struct StorageAnswer {
+pub(crate) struct StorageAnswer {
     /// The node.
     pub node_id: String,
     /// Format of its rows.
@@ -49,7 +49,7 @@ pub struct StorageAnswer {
 
 /// A family of rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-pub struct FamilyAnswer {
+pub(crate) struct FamilyAnswer {
     family: &'static str,
     rows: u64,
     live_bytes: u64,
@@ -59,7 +59,7 @@ pub struct FamilyAnswer {
 
 /// A log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-pub struct LogAnswer {
+pub(crate) struct LogAnswer {
     /// `forward` or `outbox`.
     log: &'static str,
     /// The node it is for; the cloud tier's has none.
@@ -82,7 +82,7 @@ pub struct LogAnswer {
 
 /// What was written.
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
-pub struct WrittenAnswer {
+pub(crate) struct WrittenAnswer {
     /// Groups of batches committed.
     groups: u64,
     /// Batches in them.

@@ -6,11 +6,11 @@ use verge_broker_core::shard::api::{ClientView, SessionView, SubscriptionView};
 use verge_model::LatLon;
 use verge_runtime::clock::rfc3339;
 
-use crate::mesh::view::{MemberView, MeshView, Position};
+use crate::mesh::view::{MeshView, Position};
 
 /// `GET /api/v1/node`
 #[derive(Debug, Clone, Serialize, ToSchema)]
-pub struct NodeAnswer {
+pub(crate) struct NodeAnswer {
     /// Its name.
     pub node_id: String,
     /// `rsu` or `regional`.
@@ -42,7 +42,7 @@ pub struct NodeAnswer {
 
 /// An entry of `GET /api/v1/nearest`
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
-pub struct NearestAnswer {
+pub(crate) struct NearestAnswer {
     /// The node.
     pub node_id: String,
     /// Its role.
@@ -60,35 +60,9 @@ pub struct NearestAnswer {
     pub clients: Option<u32>,
 }
 
-/// Nodes that are alive, take clients and say where they stand; nearest first. Of two that are as
-/// near, the one with fewer clients.
-#[must_use]
-pub fn nearest(members: &[MemberView], from: LatLon) -> Vec<NearestAnswer> {
-    let serving = members.iter().filter(|member| member.takes_clients());
-    let mut out: Vec<_> = serving
-        .filter_map(|member| {
-            let position = member.position?;
-            Some(NearestAnswer {
-                node_id: member.node_id.clone(),
-                role: member.role.clone()?,
-                region: member.region.clone()?,
-                position,
-                distance_m: (position.distance_m(from) * 10.0).round() / 10.0,
-                listeners: member.listeners.clone(),
-                clients: member.clients,
-            })
-        })
-        .collect();
-    out.sort_by(|a, b| {
-        let rest = |node: &NearestAnswer| (node.clients, node.node_id.clone());
-        a.distance_m.total_cmp(&b.distance_m).then_with(|| rest(a).cmp(&rest(b)))
-    });
-    out
-}
-
 /// An entry of `GET /api/v1/clients`
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-pub struct ClientAnswer {
+pub(crate) struct ClientAnswer {
     client: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     realm: Option<String>,
@@ -117,7 +91,7 @@ impl From<ClientView> for ClientAnswer {
 
 /// An entry of `GET /api/v1/sessions`
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-pub struct SessionAnswer {
+pub(crate) struct SessionAnswer {
     client: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     realm: Option<String>,
@@ -156,7 +130,7 @@ impl SessionAnswer {
 
 /// An entry of `GET /api/v1/subscriptions`
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-pub struct SubscriptionAnswer {
+pub(crate) struct SubscriptionAnswer {
     client: String,
     filter: String,
     qos: u8,
@@ -177,7 +151,7 @@ impl From<SubscriptionView> for SubscriptionAnswer {
 
 /// An entry of `GET /api/v1/routes`
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
-pub struct RouteAnswer {
+pub(crate) struct RouteAnswer {
     /// The filter.
     pub filter: String,
     /// The node that wants it.
@@ -186,7 +160,7 @@ pub struct RouteAnswer {
 
 /// An entry of `GET /api/v1/retained`
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
-pub struct RetainedAnswer {
+pub(crate) struct RetainedAnswer {
     /// Its topic.
     pub topic: String,
     /// QoS of its publication.
@@ -202,37 +176,6 @@ pub struct RetainedAnswer {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn member(name: &str, lon: f64, state: &'static str, role: &str) -> MemberView {
-        MemberView {
-            node_id: name.to_owned(),
-            role: Some(role.to_owned()),
-            region: Some("r".to_owned()),
-            position: Some(LatLon { lat: 48.0, lon }),
-            state,
-            listeners: vec!["tcp://127.0.0.1:1883".to_owned()],
-            ..MemberView::default()
-        }
-    }
-
-    #[test]
-    fn the_nearest_are_alive_serving_and_in_order() {
-        let members = [
-            member("far", 11.9, "alive", "rsu"),
-            member("down", 11.5, "down", "rsu"),
-            member("cloud", 11.5, "alive", "cloud"),
-            member("near", 11.6, "alive", "regional"),
-            MemberView { position: None, ..member("nowhere", 0.0, "alive", "rsu") },
-            MemberView { listeners: Vec::new(), ..member("closed", 11.5, "alive", "rsu") },
-            MemberView { draining: true, ..member("emptied", 11.5, "alive", "rsu") },
-            MemberView { full: true, ..member("full", 11.5, "alive", "rsu") },
-            MemberView { clients: Some(9), ..member("busy", 11.9, "alive", "rsu") },
-        ];
-        let found = nearest(&members, LatLon { lat: 48.0, lon: 11.5 });
-        let names: Vec<&str> = found.iter().map(|node| node.node_id.as_str()).collect();
-        assert_eq!(names, ["near", "far", "busy"]);
-        assert!((found[0].distance_m - 7_440.0).abs() < 10.0);
-    }
 
     #[test]
     fn stamps_are_rfc_3339() {

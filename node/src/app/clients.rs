@@ -71,7 +71,7 @@ impl Clients<'_> {
                 traces: Arc::clone(&self.traces),
                 alarm: self.alarm.clone(),
             };
-            threads.shards.push(shard::spawn_gathering(setup, self.config.storage.gather())?);
+            threads.shards.push(shard::spawn(setup, self.config.storage.gather())?);
         }
         Ok(Doors { openings: posts, doorman })
     }

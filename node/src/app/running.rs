@@ -24,7 +24,7 @@ impl Node {
     ///
     /// From now on SIGHUP, SIGINT and SIGTERM are left to [`Self::wait`], because a supervisor may
     /// send one at once.
-    pub fn announce(&self) {
+    pub(crate) fn announce(&self) {
         self.signals.get_or_init(Signals::register);
         let listeners = self.listeners.urls().join(",");
         let mut line = format!("ready node={} listeners={listeners}", self.config.node.id);
@@ -39,13 +39,6 @@ impl Node {
         // Whoever started the node may not listen.
         let _ = out.write_all(line.as_bytes()).and_then(|()| out.flush());
         systemd::ready();
-    }
-
-    /// Waits until the node is to go down.
-    #[must_use]
-    pub fn wait(&mut self) -> Reason {
-        let mut signals = self.signals.take().unwrap_or_else(Signals::register);
-        self.wait_for(&mut signals)
     }
 
     /// Serves until the node is to stop or restart, and drains it.
@@ -135,7 +128,7 @@ impl Node {
     /// time allows, no new ones are accepted, the rest are told, everything is written, and the mesh
     /// hears of it. Gives up, and says so, after `shutdown.deadline`; what is on disk then
     /// is taken up at the next start.
-    pub fn drain(self) {
+    pub(crate) fn drain(self) {
         let deadline = clock::instant() + self.config.shutdown.deadline.0.0;
         self.ready.store(false, Ordering::Release);
         self.fleet.stop();

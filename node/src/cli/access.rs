@@ -48,7 +48,7 @@ const BAN_KINDS: [&str; 8] = [
 
 /// The commands that read or change who may do what.
 #[derive(Debug, Subcommand)]
-pub enum AccessCommand {
+pub(super) enum AccessCommand {
     /// List, change or import the built-in users
     Users {
         /// The change; lists the users if left out.
@@ -110,7 +110,7 @@ pub enum AccessCommand {
 
 /// Changes of the built-in users.
 #[derive(Debug, Subcommand)]
-pub enum UserCommand {
+pub(super) enum UserCommand {
     /// Add a user or change one; the password is read from the terminal or standard input
     Set {
         /// The user's name
@@ -151,7 +151,7 @@ pub enum UserCommand {
 
 /// Changes of the built-in rules.
 #[derive(Debug, Subcommand)]
-pub enum AclCommand {
+pub(super) enum AclCommand {
     /// Add rules to those of a subject: leading deny rules before them, the others after them
     Add {
         /// clients/ID, users/NAME, roles/NAME or all
@@ -175,14 +175,14 @@ pub enum AclCommand {
 
 /// `verge ctl auth`
 #[derive(Debug, Subcommand)]
-pub enum AuthCommand {
+pub(super) enum AuthCommand {
     /// Say which link and which rule decide for a client and a topic
     Test(TestArgs),
 }
 
 /// Options of `verge ctl auth test`.
 #[derive(Debug, Args)]
-pub struct TestArgs {
+pub(super) struct TestArgs {
     /// The client's id
     #[arg(long, alias = "clientid", default_value = "")]
     client_id: String,

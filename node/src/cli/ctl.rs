@@ -23,7 +23,7 @@ const COLUMN_CHARS_MAX: usize = 60;
 
 /// Options of `verge ctl`.
 #[derive(Debug, Args)]
-pub struct CtlArgs {
+pub(super) struct CtlArgs {
     #[command(flatten)]
     pub(super) api: Api,
     /// Print the API's JSON
@@ -47,7 +47,7 @@ pub struct CtlArgs {
 
 /// Options of `verge backup`, which is `verge ctl backup`.
 #[derive(Debug, Args)]
-pub struct BackupArgs {
+pub(super) struct BackupArgs {
     #[command(flatten)]
     api: Api,
     /// Print the manifest
@@ -62,7 +62,7 @@ pub struct BackupArgs {
 ///
 /// # Errors
 /// As [`run`].
-pub fn run_backup(args: BackupArgs) -> Result<(), Failure> {
+pub(super) fn run_backup(args: BackupArgs) -> Result<(), Failure> {
     let BackupArgs { api, json, dir } = args;
     run(&CtlArgs {
         api,
@@ -77,7 +77,7 @@ pub fn run_backup(args: BackupArgs) -> Result<(), Failure> {
 
 /// The subcommands of `verge ctl`.
 #[derive(Debug, Subcommand)]
-pub enum CtlCommand {
+pub(super) enum CtlCommand {
     /// List mesh nodes with their state, links, lag and queued messages
     Nodes,
     /// List connected clients
@@ -185,7 +185,7 @@ const RETAINED: Columns = &[
 ///
 /// # Errors
 /// The node does not respond, or refuses the request.
-pub fn run(args: &CtlArgs) -> Result<(), Failure> {
+pub(super) fn run(args: &CtlArgs) -> Result<(), Failure> {
     let node =
         args.at_node.as_deref().map(|it| format!("&node={}", escaped(it))).unwrap_or_default();
     let has_lists = matches!(

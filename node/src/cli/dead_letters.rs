@@ -18,7 +18,7 @@ const COLUMNS: Columns = &[
 
 /// What becomes of dead letters.
 #[derive(Debug, Subcommand)]
-pub enum DeadLetterChange {
+pub(super) enum DeadLetterChange {
     /// Send their rows again, behind those that wait
     Replay(Choice),
     /// Delete them
@@ -27,7 +27,7 @@ pub enum DeadLetterChange {
 
 /// Dead letters of one destination.
 #[derive(Debug, Args)]
-pub struct Choice {
+pub(super) struct Choice {
     /// webhook:NAME, bridge:NAME or rule:ID; at verge-cloud, sink:NAME or source:NAME
     destination: String,
     /// Their ids

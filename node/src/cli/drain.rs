@@ -20,7 +20,7 @@ const UNANSWERED_MAX: u32 = 4;
 
 /// Options of `verge ctl drain`.
 #[derive(Debug, Args)]
-pub struct DrainArgs {
+pub(super) struct DrainArgs {
     /// Keep the node running once drained; it is sent no clients until --undo
     #[arg(long)]
     stay: bool,

@@ -38,7 +38,7 @@ const FUNCTIONS: Columns = &[
 
 /// Options of `verge fn`.
 #[derive(Debug, Args)]
-pub struct FnArgs {
+pub(super) struct FnArgs {
     #[command(flatten)]
     api: Api,
     /// Print the API's JSON
@@ -136,7 +136,7 @@ struct TestArgs {
 ///
 /// # Errors
 /// The module is refused, a call of it fails, or the node refuses the request.
-pub fn run(args: &FnArgs) -> Result<(), Failure> {
+pub(super) fn run(args: &FnArgs) -> Result<(), Failure> {
     let path = |name: &str| format!("/api/v1/functions/{}", escaped(name));
     let of_mesh = |path: &str| {
         args.api.call(Method::GET, &format!("{path}?scope=mesh&limit={PAGE_ENTRIES_MAX}"), None)
@@ -261,7 +261,7 @@ fn test(args: &TestArgs) -> Result<(), Failure> {
     let mut error = None;
     for call in payloads.into_iter().map(message).chain(args.timer.then(Call::default)) {
         let report =
-            trial.call_as(args.principal.as_deref().unwrap_or(""), args.realm.as_deref(), call);
+            trial.call(args.principal.as_deref().unwrap_or(""), args.realm.as_deref(), call);
         print_ignoring_closed_pipe(&format!("{}\n", json!(report)));
         error = error.or(report.error);
     }

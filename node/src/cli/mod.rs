@@ -3,25 +3,25 @@
 //! Every failure is one line on standard error. Exit status 2 means a setup error (a flag, a file,
 //! a port); 1 means that the command ran and failed.
 
-pub mod access;
+mod access;
 mod api;
 mod check;
-pub mod ctl;
-pub mod dead_letters;
+mod ctl;
+mod dead_letters;
 mod drain;
 mod fleet;
-pub mod functions;
-pub mod import;
+mod functions;
+mod import;
 mod init;
 mod ledger;
 mod mesh;
-pub mod passwd;
-pub mod pki;
+mod passwd;
+mod pki;
 mod program;
 mod release;
-pub mod rules;
-pub mod run;
-pub mod storage;
+mod rules;
+mod run;
+mod storage;
 mod table;
 mod warnings;
 
@@ -35,7 +35,7 @@ use verge_runtime::command::Failure;
 pub use self::program::main;
 
 /// The cargo features, and whether this build has each.
-pub const FEATURES: &[(&str, bool)] = &[
+const FEATURES: &[(&str, bool)] = &[
     ("avro", cfg!(feature = "avro")),
     ("etsi", cfg!(feature = "etsi")),
     ("jq", cfg!(feature = "jq")),
@@ -70,7 +70,7 @@ fn missing_feature(config: &Config, features: &[(&str, bool)]) -> Option<(String
 }
 
 /// Runs a command that waits for the network.
-pub fn wait_for(command: impl Future<Output = ExitCode>) -> ExitCode {
+fn wait_for(command: impl Future<Output = ExitCode>) -> ExitCode {
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(command),
         Err(error) => {

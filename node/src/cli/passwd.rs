@@ -16,7 +16,7 @@ const PASSWORD_BYTES_MAX: usize = 65_535;
 
 /// Arguments of `verge passwd`.
 #[derive(Debug, Args)]
-pub struct PasswdArgs {
+pub(super) struct PasswdArgs {
     /// The users file; created with mode 600 if it does not exist
     file: PathBuf,
     /// The user to add, change or delete
@@ -33,7 +33,7 @@ pub struct PasswdArgs {
 ///
 /// # Errors
 /// The name, password or file is invalid, or the file cannot be written.
-pub fn run(args: &PasswdArgs) -> Result<(), Failure> {
+pub(super) fn run(args: &PasswdArgs) -> Result<(), Failure> {
     let name = users::prepare(&args.user).ok_or_else(|| {
         Failure::setup(format!("{:?} is not a valid user name (RFC 4013)", args.user))
     })?;

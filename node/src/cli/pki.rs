@@ -12,7 +12,7 @@ pub(super) const SERVER_CA: &str = "server-ca.pem";
 
 /// The commands of `verge pki`.
 #[derive(Debug, Subcommand)]
-pub enum PkiCommand {
+pub(super) enum PkiCommand {
     /// Create a certificate authority (CA)
     Init {
         /// Directory of the CA
@@ -56,7 +56,7 @@ pub enum PkiCommand {
 
 /// The type of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Kind {
+pub(super) enum Kind {
     /// A mesh node.
     Node,
     /// A TLS listener.
@@ -69,7 +69,7 @@ pub enum Kind {
 ///
 /// # Errors
 /// What cannot be done, in one line.
-pub fn run(command: &PkiCommand) -> Result<(), Failure> {
+pub(super) fn run(command: &PkiCommand) -> Result<(), Failure> {
     match command {
         PkiCommand::Init { ca } => {
             pki::init_ca(ca).map_err(Failure::setup)?;
@@ -108,7 +108,7 @@ pub fn run(command: &PkiCommand) -> Result<(), Failure> {
 
 /// Sign the revocation list again, for at least two years
 #[derive(Debug, clap::Args)]
-pub struct CrlArgs {
+pub(super) struct CrlArgs {
     /// Directory of the CA
     #[arg(long, value_name = "DIR", default_value = "verge-ca")]
     ca: PathBuf,
@@ -125,7 +125,7 @@ fn renew_crl(args: &CrlArgs) -> Result<(), Failure> {
 
 /// Issue a client's certificate for its own request, so that its key never leaves it
 #[derive(Debug, clap::Args)]
-pub struct SignArgs {
+pub(super) struct SignArgs {
     /// The certificate request (PKCS #10), in PEM or DER
     request: PathBuf,
     /// The client's name, in place of the request's common name

@@ -37,14 +37,14 @@ pub(super) const OUTBOX: Columns = &[
 
 /// `verge rules`
 #[derive(Debug, Subcommand)]
-pub enum RulesCommand {
+pub(super) enum RulesCommand {
     /// Run a statement on one message or event, and print its rows as JSON
     Test(TestArgs),
 }
 
 /// Options of `verge rules test`.
 #[derive(Debug, Args)]
-pub struct TestArgs {
+pub(super) struct TestArgs {
     /// The statement
     #[arg(long, allow_hyphen_values = true)]
     sql: String,
@@ -58,7 +58,7 @@ pub struct TestArgs {
 
 /// Changes of the replicated rules.
 #[derive(Debug, Subcommand)]
-pub enum RuleChange {
+pub(super) enum RuleChange {
     /// Show one rule with its counts at this node
     Show {
         /// The rule's id
@@ -75,7 +75,7 @@ pub enum RuleChange {
 
 /// Options of `verge ctl rules set`.
 #[derive(Debug, Args)]
-pub struct SetArgs {
+pub(super) struct SetArgs {
     /// The rule's id
     id: String,
     /// The statement
@@ -102,7 +102,7 @@ pub struct SetArgs {
 ///
 /// # Errors
 /// The statement is refused or fails.
-pub fn run(RulesCommand::Test(args): &RulesCommand) -> Result<(), Failure> {
+pub(super) fn run(RulesCommand::Test(args): &RulesCommand) -> Result<(), Failure> {
     let mut schemas = Schemas::default();
     if let Some(file) = &args.config {
         let mut loader = Loader::new();

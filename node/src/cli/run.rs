@@ -15,7 +15,7 @@ use crate::app::{Node, Reason};
 
 /// Options of `verge run`.
 #[derive(Debug, Clone, Default, Args)]
-pub struct RunArgs {
+pub(super) struct RunArgs {
     /// Configuration file; without one, the node serves anonymous clients on loopback
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -52,14 +52,6 @@ pub struct RunArgs {
 }
 
 impl RunArgs {
-    /// The configuration: file, then environment, then these options.
-    ///
-    /// # Errors
-    /// The first thing that is wrong, in one line.
-    pub fn load(&self, env: impl Iterator<Item = (String, String)>) -> Result<Config, ConfigError> {
-        finish(self.loader(env)?)
-    }
-
     fn loader(&self, env: impl Iterator<Item = (String, String)>) -> Result<Loader, ConfigError> {
         let command = CommandLine {
             file: self.config.as_deref(),
@@ -130,12 +122,13 @@ mod tests {
     use super::*;
 
     fn load(args: &RunArgs) -> Result<Config, ConfigError> {
-        args.load(std::iter::once(("VERGE__NODE__REGION".to_owned(), "north".to_owned())))
+        args.loader(std::iter::once(("VERGE__NODE__REGION".to_owned(), "north".to_owned())))
+            .and_then(finish)
     }
 
     #[test]
     fn without_options_a_node_serves_this_machine() {
-        let config = RunArgs::default().load(std::iter::empty()).unwrap();
+        let config = RunArgs::default().loader(std::iter::empty()).and_then(finish).unwrap();
         assert_eq!(config.listeners.len(), 1);
         assert_eq!(config.listeners[0].url.0.to_string(), "tcp://127.0.0.1:1883");
         assert!(!config.mesh.is_on());

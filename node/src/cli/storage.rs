@@ -58,7 +58,7 @@ pub(super) fn text(answer: &Value) -> String {
 
 /// Options of `verge restore`.
 #[derive(Debug, Args)]
-pub struct RestoreArgs {
+pub(super) struct RestoreArgs {
     /// The backup directory
     #[arg(value_name = "FROM")]
     from: PathBuf,
@@ -71,7 +71,7 @@ pub struct RestoreArgs {
 ///
 /// # Errors
 /// The backup is incomplete, the directory is not empty, or the disk failed.
-pub fn run_restore(args: &RestoreArgs) -> Result<(), Failure> {
+pub(super) fn run_restore(args: &RestoreArgs) -> Result<(), Failure> {
     Readers::Owner.for_new_files();
     let now = clock::wall();
     let restored =

@@ -36,7 +36,7 @@ const SITE_COLUMNS: Columns = &[
 
 /// Options of `verge ctl warnings`.
 #[derive(Debug, Args)]
-pub struct WarningsArgs {
+pub(super) struct WarningsArgs {
     /// List those of all mesh nodes that respond
     #[arg(long)]
     mesh: bool,

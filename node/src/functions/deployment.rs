@@ -15,7 +15,7 @@ use verge_mesh_proto::settings::VALUE_BYTES_MAX;
 use verge_service::access::settings::Change;
 
 /// The start of the key of a function. Its name follows.
-pub const FUNCTION_PREFIX: &str = "function/";
+pub(crate) const FUNCTION_PREFIX: &str = "function/";
 pub(super) const MODULE_PREFIX: &str = "module/";
 
 /// Versions of a function that are kept.
@@ -23,14 +23,14 @@ const VERSIONS_MAX: usize = 3;
 
 /// The versions of a function. The first is in force.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deployment {
+pub(crate) struct Deployment {
     /// Newest first.
     pub versions: Vec<Version>,
 }
 
 /// One deploy of a function.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Version {
+pub(crate) struct Version {
     /// Its number, from 1.
     pub number: u64,
     /// The SHA-256 of its module, in hexadecimal.
@@ -69,7 +69,13 @@ impl Version {
 impl Deployment {
     /// The changes that put a new version in force.
     #[must_use]
-    pub fn deploy(&self, name: &str, module: &Bytes, spec: FunctionSpec, now: u64) -> Vec<Change> {
+    pub(crate) fn deploy(
+        &self,
+        name: &str,
+        module: &Bytes,
+        spec: FunctionSpec,
+        now: u64,
+    ) -> Vec<Change> {
         let number = self.versions.first().map_or(1, |current| current.number.saturating_add(1));
         let version =
             Version { number, hash: hash_of(module), bytes: module.len(), deployed_at: now, spec };
@@ -82,14 +88,14 @@ impl Deployment {
 
     /// The changes that put the previous version in force, if there is one.
     #[must_use]
-    pub fn roll_back(&self, name: &str) -> Option<Vec<Change>> {
+    pub(crate) fn roll_back(&self, name: &str) -> Option<Vec<Change>> {
         let earlier = self.versions.get(1..).filter(|earlier| !earlier.is_empty())?;
         Some(self.replace_by(name, earlier.to_vec()))
     }
 
     /// The changes that remove the function and its modules.
     #[must_use]
-    pub fn remove(&self, name: &str) -> Vec<Change> {
+    pub(crate) fn remove(&self, name: &str) -> Vec<Change> {
         self.replace_by(name, Vec::new())
     }
 

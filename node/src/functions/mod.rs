@@ -7,9 +7,9 @@
 //! | `running` | its functions, and the commits of their durable state |
 //! | [`trial`] | runs a function without a node |
 
-pub mod deployment;
+pub(crate) mod deployment;
 mod running;
-pub mod trial;
+pub(crate) mod trial;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ use crate::mailbox::shard::ShardMailbox;
 use crate::rules::Rules;
 
 /// The functions that this node knows.
-pub struct Functions {
+pub(crate) struct Functions {
     shared: Arc<NodeShared>,
     /// They keep the outbox, which functions write to as well.
     rules: Arc<Rules>,
@@ -52,7 +52,7 @@ struct Known {
 
 /// A function that this node knows.
 #[derive(Debug, Clone)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// Its versions.
     pub deployment: Deployment,
     /// What became of the first of them here.
@@ -67,7 +67,7 @@ pub struct Entry {
 
 /// Whether a version can run at this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Readiness {
+pub(crate) enum Readiness {
     /// It is in force.
     Ready,
     /// It is for another role or region.
@@ -81,7 +81,7 @@ pub enum Readiness {
 impl Functions {
     /// Puts the stored functions in force. Their calls queue up until [`Self::start`].
     #[must_use]
-    pub fn open(
+    pub(crate) fn open(
         config: &Config,
         shared: Arc<NodeShared>,
         rules: Arc<Rules>,
@@ -104,7 +104,7 @@ impl Functions {
     ///
     /// # Errors
     /// The system gives no thread.
-    pub fn start(&self, shard: ShardMailbox) -> std::io::Result<()> {
+    pub(crate) fn start(&self, shard: ShardMailbox) -> std::io::Result<()> {
         let (inbox, node) = (Arc::clone(&self.inbox), Arc::clone(&self.node.0));
         let thread = std::thread::Builder::new().name("functions".to_owned());
         let running = Running::new(Arc::clone(&inbox), shard, Arc::downgrade(&self.shared), node);
@@ -112,7 +112,7 @@ impl Functions {
     }
 
     /// Takes the functions and modules among changed settings.
-    pub fn apply(&self, settings: &[Setting]) {
+    pub(crate) fn apply(&self, settings: &[Setting]) {
         let (mut known, mut has_changed, mut removed) = (self.known.lock(), false, Vec::new());
         for Setting { key, value, .. } in settings {
             match (key.strip_prefix(FUNCTION_PREFIX), value) {
@@ -142,13 +142,13 @@ impl Functions {
 
     /// All functions, by name.
     #[must_use]
-    pub fn entries(&self) -> BTreeMap<String, Entry> {
+    pub(crate) fn entries(&self) -> BTreeMap<String, Entry> {
         self.known.lock().entries.clone()
     }
 
     /// The metrics in Prometheus's text format.
     #[must_use]
-    pub fn metrics(&self) -> String {
+    pub(crate) fn metrics(&self) -> String {
         let entries = self.entries();
         let counts = entries.iter().flat_map(|(name, entry)| {
             Count::ALL.map(|(count, result)| {

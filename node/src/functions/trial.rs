@@ -12,11 +12,11 @@ use verge_rules::{Effect, codec};
 use verge_runtime::clock::wall;
 
 /// An instance whose outputs go nowhere.
-pub struct Trial(Runner);
+pub(crate) struct Trial(Runner);
 
 /// What one call did.
 #[derive(Debug, Serialize, ToSchema)]
-pub struct TrialReport {
+pub(crate) struct TrialReport {
     /// Each has a `type`: `publish` with `topic`, `payload` (if it is text), `payload_hex`, `qos`
     /// and `retain`; or `sink` with `name` and `row`.
     #[schema(value_type = Vec<Object>)]
@@ -34,7 +34,7 @@ impl Trial {
     ///
     /// # Errors
     /// The key that is invalid, and why.
-    pub fn new(name: &str, spec: FunctionSpec, module: Bytes) -> Result<Self, String> {
+    pub(crate) fn new(name: &str, spec: FunctionSpec, module: Bytes) -> Result<Self, String> {
         let function = Arc::new(Function::new(name, spec, Arc::default())?);
         let mut runner = Runner::new(function, module, "test".into(), wall().0);
         runner.instantiate(wall().0).map_err(|cause| format!("module: {cause}"))?;
@@ -42,12 +42,7 @@ impl Trial {
     }
 
     /// Runs one call. Later calls see its state.
-    pub fn call(&mut self, call: Call) -> TrialReport {
-        self.call_as("", None, call)
-    }
-
-    /// The same for a message of a principal.
-    pub(crate) fn call_as(&mut self, name: &str, realm: Option<&str>, call: Call) -> TrialReport {
+    pub(crate) fn call(&mut self, name: &str, realm: Option<&str>, call: Call) -> TrialReport {
         let author = match call.trigger == Trigger::Timer {
             true => String::new(),
             false => format!("{}\0{}", call.client_id, Principal::text(name, realm, None)),

@@ -49,7 +49,7 @@ const STANDING: Duration = Duration::from_secs(2);
 
 /// Shows arrivals to their shard.
 #[derive(Debug, Clone)]
-pub struct Doorman {
+pub(crate) struct Doorman {
     /// By shard.
     pub shards: Arc<[mpsc::Sender<Arrival>]>,
     /// The shard of who has no claim to another: the one the listener's task runs on.
@@ -110,7 +110,7 @@ impl Doorman {
 }
 
 /// Accepts until `stop` gives a cause. Runs on a [`LocalSet`](tokio::task::LocalSet).
-pub async fn serve(
+pub(crate) async fn serve(
     listener: Arc<Listener>,
     doorman: Doorman,
     mut stop: watch::Receiver<Option<Stop>>,
@@ -262,7 +262,7 @@ impl NoConnection {
 }
 
 /// What a WebSocket client did that none may do.
-pub fn violation(error: &io::Error) -> Option<Violation> {
+pub(crate) fn violation(error: &io::Error) -> Option<Violation> {
     error.get_ref()?.downcast_ref().copied()
 }
 

@@ -59,7 +59,7 @@ pub(super) async fn admit(
         return Admitted {
             shard,
             info,
-            admission: doorman.access.admit_in(&terms.context, attempt, None).await,
+            admission: doorman.access.admit(&terms.context, attempt, None).await,
         };
     };
     let claimed = claimed_principal(&connect, subject.as_ref(), doorman.has_users);
@@ -76,7 +76,7 @@ pub(super) async fn admit(
     }
     let mut admission = match terminals {
         Some(terminals) => Some(terminals.admit(&terms.context, attempt, &connect, doorman).await),
-        None => doorman.access.admit_in(&terms.context, attempt, Some(&connect)).await,
+        None => doorman.access.admit(&terms.context, attempt, Some(&connect)).await,
     };
     let decided = admission.as_ref().and_then(|admission| admission.principal.clone());
     if decided == Some(Err(ReasonCode::BadUserNameOrPassword)) {

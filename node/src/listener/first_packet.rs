@@ -40,7 +40,7 @@ pub(super) fn judge(
 
 /// The name the client gives itself, for logs.
 #[must_use]
-pub fn client_id(bytes: &[u8]) -> Option<&str> {
+pub(crate) fn client_id(bytes: &[u8]) -> Option<&str> {
     match decode(bytes, ProtocolVersion::V5, &DecodeLimits::default()) {
         Ok(Some((Packet::Connect(connect), _))) => Some(connect.client_id),
         Ok(_) | Err(_) => None,

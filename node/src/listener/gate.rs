@@ -123,7 +123,7 @@ fn neighbourhood(addr: IpAddr) -> IpAddr {
 
 /// The place of a client that has not said who it is; free again when dropped.
 #[derive(Debug)]
-pub struct Bench {
+pub(crate) struct Bench {
     _seat: Seat,
     address: Option<Address>,
 }

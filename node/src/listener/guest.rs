@@ -162,7 +162,7 @@ impl Guests {
             password: given.password.as_deref(),
             properties: <_>::default(),
         };
-        let admission = self.access().admit_in(&terms.context, attempt, Some(&connect)).await;
+        let admission = self.access().admit(&terms.context, attempt, Some(&connect)).await;
         let (decided, mut login) =
             admission.map(|admitted| (admitted.principal, admitted.login)).unwrap_or_default();
         let decided = decided.or(subject.clone().map(Ok));

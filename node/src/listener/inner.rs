@@ -24,7 +24,7 @@ const CONNECTIONS_MAX: usize = 256;
 
 /// Opens such connections.
 #[derive(Debug)]
-pub struct InnerListener {
+pub(crate) struct InnerListener {
     doorman: Doorman,
     promise: Promise,
     seats: Seats,
@@ -38,7 +38,7 @@ impl InnerListener {
 
     /// `promise` is the durability level of what is published.
     #[must_use]
-    pub fn new(doorman: Doorman, promise: Promise) -> Self {
+    pub(crate) fn new(doorman: Doorman, promise: Promise) -> Self {
         Self { doorman, promise, seats: Seats::default() }
     }
 
@@ -46,17 +46,7 @@ impl InnerListener {
     ///
     /// # Errors
     /// There are too many connections, or the system gives no socket.
-    pub async fn open(
-        &self,
-        client: &ClientKey,
-        peer: SocketAddr,
-        connect: Vec<u8>,
-    ) -> io::Result<UnixStream> {
-        self.open_as(client, (peer, Login::default()), connect).await
-    }
-
-    /// The same, with what else is known of the client.
-    pub(crate) async fn open_as(
+    pub(crate) async fn open(
         &self,
         client: &ClientKey,
         (peer, login): (SocketAddr, Login),

@@ -18,15 +18,15 @@ mod first_packet;
 mod gate;
 pub(crate) mod guest;
 mod incoming;
-pub mod inner;
+pub(crate) mod inner;
 mod proxy;
-pub mod quic;
+pub(crate) mod quic;
 pub(crate) mod room;
 pub(crate) mod steps;
 pub(crate) mod terminal;
-pub mod tls;
-pub mod transport;
-pub mod ws;
+pub(crate) mod tls;
+pub(crate) mod transport;
+pub(crate) mod ws;
 
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
@@ -46,13 +46,13 @@ use verge_model::wire::Scheme;
 use verge_mqtt_proto::ReasonCode;
 use verge_storage::Promise;
 
-pub use self::accept::{Doorman, serve, violation};
-pub use self::first_packet::client_id;
-pub use self::gate::Bench;
+pub(crate) use self::accept::{Doorman, serve, violation};
+pub(crate) use self::first_packet::client_id;
+pub(crate) use self::gate::Bench;
 use self::gate::{Gate, GateTerms, NoBench};
 use self::quic::keys::QuicKeys;
 use self::room::{Full, Seats};
-pub use self::room::{Place, Room};
+pub(crate) use self::room::{Place, Room};
 use self::terminal::Terminals;
 use self::transport::Transport;
 use crate::access::{Attempt, ListenerAccess};
@@ -66,7 +66,7 @@ const BACKLOG: i32 = 1_024;
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
 /// A listener that has its port, and what its connections are told.
-pub struct Listener {
+pub(crate) struct Listener {
     door: Door,
     /// As configured, with the port it really has.
     url: Arc<str>,
@@ -150,7 +150,7 @@ enum Door {
 
 /// Why a listener cannot be opened: one line for the operator.
 #[derive(Debug, thiserror::Error)]
-pub enum ListenError {
+pub(crate) enum ListenError {
     /// Another program has the port.
     #[error("port in use: {url}: stop the program that has it, or choose another with --listen")]
     InUse {
@@ -178,7 +178,7 @@ impl Listener {
     ///
     /// # Errors
     /// The first that cannot be opened.
-    pub fn bind_all(config: &Config) -> Result<(Vec<Self>, Option<Arc<Live>>), ListenError> {
+    pub(crate) fn bind_all(config: &Config) -> Result<(Vec<Self>, Option<Arc<Live>>), ListenError> {
         let has_tls = config.uses_tls();
         let live = if has_tls { Some(Live::new(Material::load(&config.tls)?)) } else { None };
         let sections = config.listeners.iter();
@@ -190,7 +190,7 @@ impl Listener {
     ///
     /// # Errors
     /// Its port or certificate cannot be used.
-    pub fn open(
+    pub(crate) fn open(
         section: &ListenerSection,
         config: &Config,
         live: Option<&Arc<Live>>,
@@ -239,12 +239,12 @@ impl Listener {
 
     /// What was configured.
     #[must_use]
-    pub fn asked(&self) -> &ListenerUrl {
+    pub(crate) fn asked(&self) -> &ListenerUrl {
         &self.asked
     }
 
     /// Other terms for connections to come. Whether they are others.
-    pub fn set_terms(&self, section: &ListenerSection, config: &Config) -> bool {
+    pub(crate) fn set_terms(&self, section: &ListenerSection, config: &Config) -> bool {
         let terms = Terms::of(section, config);
         self.packet_bytes_max
             .store(config.session.packet_bytes_max, std::sync::atomic::Ordering::Relaxed);
@@ -304,7 +304,7 @@ impl Listener {
 
     /// Where clients reach it: `tcp://127.0.0.1:1883`.
     #[must_use]
-    pub fn url(&self) -> &Arc<str> {
+    pub(crate) fn url(&self) -> &Arc<str> {
         &self.url
     }
 
@@ -312,7 +312,7 @@ impl Listener {
     ///
     /// # Errors
     /// The secrets cannot be read or made.
-    pub fn open_keys(&mut self, node: &NodeSection) -> Result<(), quic::keys::KeyError> {
+    pub(crate) fn open_keys(&mut self, node: &NodeSection) -> Result<(), quic::keys::KeyError> {
         if let Door::Quic(door) = &mut self.door {
             let keys = QuicKeys::open(&node.data_dir, node.id.as_str())?;
             door.set_keys(keys, node.id.key().0);
@@ -322,13 +322,13 @@ impl Listener {
 
     /// How many connections it has, and may have.
     #[must_use]
-    pub fn seats(&self) -> (usize, usize) {
+    pub(crate) fn seats(&self) -> (usize, usize) {
         (self.seats.taken(), self.terms.load().connections_max)
     }
 
     /// An attempt from `peer` to connect here, without names or credentials.
     #[must_use]
-    pub fn attempt(&self, peer: SocketAddr) -> Attempt {
+    pub(crate) fn attempt(&self, peer: SocketAddr) -> Attempt {
         let terms = self.terms.load();
         Attempt {
             client_id: String::new(),
@@ -467,7 +467,7 @@ fn again(
 }
 
 /// A connection on its way to its shard.
-pub struct Arrival {
+pub(crate) struct Arrival {
     /// Its parked transport.
     pub transport: Transport,
     /// What is known of it.
@@ -483,7 +483,7 @@ pub struct Arrival {
 }
 
 /// A listener to be served by a shard's thread.
-pub struct Opening {
+pub(crate) struct Opening {
     /// The listener.
     pub listener: Arc<Listener>,
     /// Its doorman.
@@ -494,7 +494,7 @@ pub struct Opening {
 
 /// Why a listener stops accepting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stop {
+pub(crate) enum Stop {
     /// A reload has removed it. Another listener may have its socket.
     Removed,
     /// The node stops.

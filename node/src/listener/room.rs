@@ -36,7 +36,7 @@ impl Drop for Seat {
 
 /// A connection's place at its listener and, if it has a socket of its own, in the process.
 #[derive(Debug)]
-pub struct Place {
+pub(crate) struct Place {
     _seat: Seat,
     _socket: Option<Seat>,
 }
@@ -62,7 +62,7 @@ impl Full {
 
 /// The sockets of all clients of a node.
 #[derive(Debug, Clone)]
-pub struct Room {
+pub(crate) struct Room {
     sockets: Seats,
     sockets_max: usize,
     standing: Seats,
@@ -72,7 +72,7 @@ pub struct Room {
 impl Room {
     /// For so many.
     #[must_use]
-    pub fn new(sockets_max: usize) -> Self {
+    pub(crate) fn new(sockets_max: usize) -> Self {
         Self {
             sockets: Seats::default(),
             sockets_max,
@@ -83,7 +83,7 @@ impl Room {
 
     /// Whether there is room for no more.
     #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.sockets.taken() >= self.sockets_max
     }
 
@@ -94,7 +94,7 @@ impl Room {
     }
 
     /// Tells those who [wait](Self::memory_is_full) for it.
-    pub fn say_memory_is_full(&self) {
+    pub(crate) fn say_memory_is_full(&self) {
         self.memory.notify_waiters();
     }
 

@@ -4,4 +4,4 @@ pub(crate) mod stream;
 #[cfg(test)]
 mod tests;
 
-pub use crate::tls::{TlsError, live};
+pub(crate) use crate::tls::TlsError;

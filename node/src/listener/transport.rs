@@ -24,7 +24,7 @@ use super::ws::Ws;
 pub(super) const PIECES_MAX: usize = 128;
 
 /// A client's transport.
-pub enum Transport {
+pub(crate) enum Transport {
     /// A socket that yields MQTT.
     Tcp(Socket),
     /// TLS. Boxed: a session is a kilobyte, and most connections may be plain.
@@ -39,7 +39,7 @@ pub enum Transport {
 
 /// Bytes that a connection keeps in memory.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Held {
+pub(crate) struct Held {
     /// Of packets and records whose end has not come.
     pub begun: usize,
     /// That have come, and wait for the node.
@@ -55,7 +55,7 @@ pub struct Held {
 /// ready for is told by [`Socket::set_ready`].
 ///
 /// That of a terminal is read and written through its translation, so it too yields MQTT.
-pub struct Socket(Home);
+pub(crate) struct Socket(Home);
 
 enum Home {
     /// The runtime's; boxed, since that is what most sockets are only for a moment.
@@ -70,7 +70,7 @@ enum Home {
 
 /// What a socket is ready for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ready {
+pub(crate) struct Ready {
     /// Something can be read, or the end of it.
     pub read: bool,
     /// The peer has said its last, so that it is read to the end.
@@ -79,7 +79,7 @@ pub struct Ready {
 
 /// Where an output waits for its turn to be written. With a warning it moves up, and keeps the place that it had too.
 #[derive(Debug, Default, Clone, Copy)]
-pub struct InLines {
+pub(crate) struct InLines {
     of_warnings: bool,
     of_others: bool,
 }
@@ -87,17 +87,17 @@ pub struct InLines {
 impl InLines {
     /// Whether an output that has grown, by a warning or not, has its place already.
     #[must_use]
-    pub fn stays(self, has_warning: bool) -> bool {
+    pub(crate) fn stays(self, has_warning: bool) -> bool {
         self.of_warnings || (self.of_others && !has_warning)
     }
 
     /// It joins the line of warnings, or another.
-    pub fn join(&mut self, of_warnings: bool) {
+    pub(crate) fn join(&mut self, of_warnings: bool) {
         *self.place(of_warnings) = true;
     }
 
     /// It leaves that line; whether it stood there.
-    pub fn leave(&mut self, of_warnings: bool) -> bool {
+    pub(crate) fn leave(&mut self, of_warnings: bool) -> bool {
         std::mem::take(self.place(of_warnings))
     }
 
@@ -109,7 +109,7 @@ impl InLines {
 impl Socket {
     /// A socket registered with the present runtime.
     #[must_use]
-    pub fn new(stream: TcpStream) -> Self {
+    pub(crate) fn new(stream: TcpStream) -> Self {
         Self(Home::Runtime(Box::new(stream)))
     }
 
@@ -145,7 +145,7 @@ impl Socket {
     }
 
     /// It became ready.
-    pub fn set_ready(&mut self, ready: Ready) {
+    pub(crate) fn set_ready(&mut self, ready: Ready) {
         if let Home::Shard { may_read, ended, .. } = &mut self.0 {
             *may_read |= ready.read;
             *ended |= ready.ended;
@@ -169,7 +169,7 @@ impl Socket {
 
     /// What a shard watches.
     #[must_use]
-    pub fn of_shard(&self) -> Option<&std::net::TcpStream> {
+    pub(crate) fn of_shard(&self) -> Option<&std::net::TcpStream> {
         match &self.0 {
             Home::Shard { stream, .. } => Some(stream),
             Home::Terminal(translator) => translator.wire.socket().of_shard(),
@@ -290,7 +290,7 @@ impl AsyncWrite for Socket {
 impl Transport {
     /// A socket nobody has read from or watched: its shard will be told when there is something.
     #[must_use]
-    pub fn bare(stream: std::net::TcpStream) -> Self {
+    pub(crate) fn bare(stream: std::net::TcpStream) -> Self {
         Self::Tcp(Socket(Home::Shard { stream, may_read: false, ended: false }))
     }
 
@@ -298,12 +298,12 @@ impl Transport {
     ///
     /// # Errors
     /// The socket is lost.
-    pub fn park(&mut self) -> io::Result<()> {
+    pub(crate) fn park(&mut self) -> io::Result<()> {
         self.socket().map_or(Ok(()), Socket::park)
     }
 
     /// Reads what is there.
-    pub fn poll_read(
+    pub(crate) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
@@ -318,7 +318,7 @@ impl Transport {
     }
 
     /// Writes what fits of an output, and about `room` bytes at most.
-    pub fn poll_write(
+    pub(crate) fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
         out: &mut Unwritten<'_>,
@@ -334,7 +334,7 @@ impl Transport {
     }
 
     /// Hands what TLS, WebSocket and a terminal's translation still hold to the socket.
-    pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Tcp(socket) => Pin::new(socket).poll_flush(cx),
             Self::Quic(_) => Poll::Ready(Ok(())),
@@ -345,7 +345,7 @@ impl Transport {
     }
 
     /// Ends this side's half.
-    pub fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Tcp(socket) => Pin::new(socket).poll_shutdown(cx),
             Self::Tls(stream) => Pin::new(&mut **stream).poll_shutdown(cx),
@@ -357,7 +357,7 @@ impl Transport {
 
     /// What it keeps.
     #[must_use]
-    pub fn held(&self) -> Held {
+    pub(crate) fn held(&self) -> Held {
         match self {
             Self::Tcp(Socket(Home::Terminal(translator))) => translator.held(),
             Self::Tcp(_) | Self::Ws(_) => Held::default(),
@@ -370,7 +370,7 @@ impl Transport {
     /// Bytes of a TLS record, or a terminal's frame, whose end has not come.
     #[inline]
     #[must_use]
-    pub fn begun_record_bytes(&self) -> usize {
+    pub(crate) fn begun_record_bytes(&self) -> usize {
         match self {
             Self::Tls(_) | Self::Wss(_) | Self::Tcp(Socket(Home::Terminal(_))) => self.held().begun,
             Self::Tcp(_) | Self::Ws(_) | Self::Quic(_) => 0,
@@ -378,7 +378,7 @@ impl Transport {
     }
 
     /// Its socket became ready.
-    pub fn set_ready(&mut self, ready: Ready) {
+    pub(crate) fn set_ready(&mut self, ready: Ready) {
         if let Some(socket) = self.socket() {
             socket.set_ready(ready);
         }
@@ -386,7 +386,7 @@ impl Transport {
 
     /// Who is woken when more can be written: the task of a QUIC connection. A socket is watched.
     #[must_use]
-    pub fn waker(&self) -> Waker {
+    pub(crate) fn waker(&self) -> Waker {
         match self {
             Self::Quic(transport) => transport.waker(),
             Self::Tcp(_) | Self::Tls(_) | Self::Ws(_) | Self::Wss(_) => Waker::noop().clone(),
@@ -394,7 +394,7 @@ impl Transport {
     }
 
     /// Whether the client is reached at another address than before; only QUIC's clients move.
-    pub fn moved(&mut self, now: Millis) -> Option<Moved> {
+    pub(crate) fn moved(&mut self, now: Millis) -> Option<Moved> {
         match self {
             Self::Tcp(_) | Self::Tls(_) | Self::Ws(_) | Self::Wss(_) => None,
             Self::Quic(streams) => streams.moved(now),
@@ -427,7 +427,7 @@ impl Transport {
     }
 
     /// The socket of its own; QUIC's clients share one that belongs to no shard.
-    pub fn socket(&mut self) -> Option<&mut Socket> {
+    pub(crate) fn socket(&mut self) -> Option<&mut Socket> {
         match self {
             Self::Tcp(socket) => Some(socket),
             Self::Tls(stream) => Some(stream.get_mut()),

@@ -19,7 +19,7 @@ use verge_storage::{LogKey, StoreError};
 use super::{HUB_MAIL_MAX, Mailbox, Weigh};
 
 /// A piece of mail for the mesh thread.
-pub enum HubItem {
+pub(crate) enum HubItem {
     /// For the hub.
     Mail(HubMail),
     /// The operator asks what the homes of a session know of it.
@@ -44,7 +44,7 @@ impl Weigh for HubItem {
 
 /// What the homes of a session know of it.
 #[derive(Debug)]
-pub struct Found {
+pub(crate) struct Found {
     /// Their entries, merged; `None` if nobody knows it.
     pub entry: Option<Box<RegistryEntry>>,
     /// Whether all of them answered.
@@ -55,7 +55,7 @@ pub struct Found {
 
 /// What came back from the storage writer.
 #[derive(Debug)]
-pub enum HubDone {
+pub(crate) enum HubDone {
     /// Rows were added to logs, by whosever batch.
     Appended(Vec<(LogKey, u64, Bytes)>),
     /// A batch of the hub was committed, or was not; with the rows it added to logs.
@@ -66,7 +66,7 @@ pub enum HubDone {
 
 /// The mesh thread's mailbox.
 #[derive(Clone)]
-pub struct HubMailbox(Mailbox<HubItem, HubDone>, Arc<OnceLock<Inbox>>, Arc<Lingering>);
+pub(crate) struct HubMailbox(Mailbox<HubItem, HubDone>, Arc<OnceLock<Inbox>>, Arc<Lingering>);
 
 impl Default for HubMailbox {
     fn default() -> Self {
@@ -76,12 +76,12 @@ impl Default for HubMailbox {
 
 impl HubMailbox {
     /// Moves mail into the box while there is room.
-    pub fn put_all(&self, mail: &mut VecDeque<HubItem>) {
+    pub(crate) fn put_all(&self, mail: &mut VecDeque<HubItem>) {
         self.0.put_all(mail);
     }
 
     /// Tells that rows were added to logs. A few rows for a lingering uplink do not wake the thread.
-    pub fn appended(&self, rows: Vec<(LogKey, u64, Bytes)>) {
+    pub(crate) fn appended(&self, rows: Vec<(LogKey, u64, Bytes)>) {
         verge_runtime::idle::note_input();
         let streams = rows.iter().try_fold(0, |bits, (log, ..)| match log {
             LogKey::Outbox { stream } if rows.len() <= UNANNOUNCED_MAX => {
@@ -102,37 +102,37 @@ impl HubMailbox {
     }
 
     /// Asks what the homes of a session know of it.
-    pub fn find(&self, client: ClientKey, answer: oneshot::Sender<Found>) {
+    pub(crate) fn find(&self, client: ClientKey, answer: oneshot::Sender<Found>) {
         self.0.put(HubItem::Find(client, answer));
     }
 
     /// Forgets a node that will not come back, unless it is there.
-    pub fn forget(&self, node: NodeKey, done: oneshot::Sender<bool>) {
+    pub(crate) fn forget(&self, node: NodeKey, done: oneshot::Sender<bool>) {
         self.0.put(HubItem::Forget(node, done));
     }
 
     /// Applies and replicates settings that this node has signed.
-    pub fn issue(&self, settings: Vec<Setting>, done: oneshot::Sender<()>) {
+    pub(crate) fn issue(&self, settings: Vec<Setting>, done: oneshot::Sender<()>) {
         self.0.put(HubItem::Issue(settings, done));
     }
 
     /// Tells other nodes how this one serves.
-    pub fn serve(&self, service: Service) {
+    pub(crate) fn serve(&self, service: Service) {
         self.0.put(HubItem::Serve(service));
     }
 
     /// Sends an admin request or response to another node.
-    pub fn send_admin(&self, to: NodeKey, frame: Bytes) {
+    pub(crate) fn send_admin(&self, to: NodeKey, frame: Bytes) {
         self.0.put(HubItem::Admin(to, frame));
     }
 
     /// Passes the admin frames of other nodes to `inbox` from now on.
-    pub fn pass_admin_to(&self, inbox: Inbox) {
+    pub(crate) fn pass_admin_to(&self, inbox: Inbox) {
         self.1.get_or_init(|| inbox);
     }
 
     /// Tells the thread to leave the mesh and end.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.0.put(HubItem::Stop);
     }
 

@@ -16,14 +16,14 @@ impl Weigh for Mail {
 }
 
 /// A commit that came back to its shard.
-pub type Completion = (Ticket, Result<(), StoreError>);
+pub(crate) type Completion = (Ticket, Result<(), StoreError>);
 
 /// A shard's mailbox.
-pub type ShardMailbox = Mailbox<Mail, Completion>;
+pub(crate) type ShardMailbox = Mailbox<Mail, Completion>;
 
 /// The mailboxes of a node.
 #[derive(Clone)]
-pub struct Mailboxes {
+pub(crate) struct Mailboxes {
     /// By shard.
     pub shards: Arc<[ShardMailbox]>,
     /// The hub's.

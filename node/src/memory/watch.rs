@@ -34,7 +34,7 @@ const GIVE_BACK_EVERY_WHILE_FULL: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// The system gives no thread.
-pub fn spawn(
+pub(crate) fn spawn(
     shared: Arc<NodeShared>,
     when_full: impl Fn() + Send + 'static,
     give_back: fn(),

@@ -11,11 +11,11 @@
 //! | [`view`] | what the loop publishes for the admin API |
 
 mod driver;
-pub mod peers;
+pub(crate) mod peers;
 mod silence;
 mod slack;
 mod to_shards;
-pub mod view;
+pub(crate) mod view;
 
 use std::io;
 use std::net::SocketAddr;
@@ -39,12 +39,11 @@ use verge_storage_rocksdb::WriterHandle;
 use self::driver::Driver;
 use self::view::MeshView;
 use crate::alarm::Alarm;
-pub use crate::mailbox::hub::{Found, HubDone, HubItem, HubMailbox};
 use crate::mailbox::shard::Mailboxes;
 use crate::uplink::Uplink;
 
 /// Puts changed settings into effect. It runs on the mesh thread.
-pub type SettingsSink = Box<dyn Fn(&[Setting]) + Send>;
+pub(crate) type SettingsSink = Box<dyn Fn(&[Setting]) + Send>;
 
 /// What takes the settings and frames that are not for the hub.
 pub(crate) struct Sinks {
@@ -58,7 +57,7 @@ pub(crate) struct Sinks {
 type FrameSink = Box<dyn Fn(verge_model::NodeKey, &[u8]) + Send>;
 
 /// What the mesh thread is given.
-pub struct MeshSetup {
+pub(crate) struct MeshSetup {
     /// Links, unless the node is alone.
     pub links: Option<LinksConfig>,
     /// Makes the hub, once it is known where links listen.
@@ -83,7 +82,7 @@ pub struct MeshSetup {
 
 /// Why the mesh thread did not start.
 #[derive(Debug, thiserror::Error)]
-pub enum MeshError {
+pub(crate) enum MeshError {
     /// The links' address cannot be used.
     #[error(transparent)]
     Bind(#[from] BindError),

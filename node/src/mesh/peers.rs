@@ -11,7 +11,7 @@ use verge_runtime::clock::rfc3339;
 
 /// A link that is up.
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
-pub struct LinkView {
+pub(crate) struct LinkView {
     /// `fast` or `bulk`.
     pub kind: &'static str,
     /// Where it leads.
@@ -39,7 +39,7 @@ pub struct LinkView {
 
 /// A lane of a link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-pub struct LaneView {
+pub(crate) struct LaneView {
     /// `safety`, `control`, `telemetry` or `bulk`.
     pub lane: &'static str,
     /// Bytes that wait for QUIC.
@@ -56,7 +56,7 @@ pub struct LaneView {
 
 /// The common peers by way of which links lead to a node that this one does not reach itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, ToSchema)]
-pub struct ViaView {
+pub(crate) struct ViaView {
     /// That of the fast link.
     pub fast: Option<String>,
     /// That of the bulk link.
@@ -65,7 +65,7 @@ pub struct ViaView {
 
 /// How far a peer is behind this node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, ToSchema)]
-pub struct LagView {
+pub(crate) struct LagView {
     /// Route operations of this node that it has not acknowledged; `null`: it gets none.
     pub route_operations: Option<u64>,
     /// Session registry entries it is a home of and has not acknowledged.
@@ -75,7 +75,7 @@ pub struct LagView {
 impl LinkView {
     /// Of a link at a moment.
     #[must_use]
-    pub fn of(link: &LinkInfo, now: Now) -> Self {
+    pub(crate) fn of(link: &LinkInfo, now: Now) -> Self {
         let up_for = u64::try_from(link.age.as_millis()).unwrap_or(u64::MAX);
         Self {
             kind: kind_name(link.kind),
@@ -109,7 +109,7 @@ impl LaneView {
 impl ViaView {
     /// Of a peer with a link.
     #[must_use]
-    pub fn of(peer: &PeerSnapshot) -> Self {
+    pub(crate) fn of(peer: &PeerSnapshot) -> Self {
         let [fast, bulk] = peer.via.each_ref().map(|via| via.as_ref().map(ToString::to_string));
         Self { fast, bulk }
     }
@@ -118,7 +118,7 @@ impl ViaView {
 impl LagView {
     /// Of a peer with a link.
     #[must_use]
-    pub fn of(peer: &PeerSnapshot) -> Self {
+    pub(crate) fn of(peer: &PeerSnapshot) -> Self {
         Self { route_operations: peer.route_lag, registry_entries: peer.registry_lag }
     }
 }

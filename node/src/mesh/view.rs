@@ -19,7 +19,7 @@ use super::peers::{LagView, LinkView, ViaView};
 
 /// A node of the mesh.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, ToSchema)]
-pub struct MemberView {
+pub(crate) struct MemberView {
     /// Its name.
     pub node_id: String,
     /// `rsu`, `regional` or `cloud`, once it said so.
@@ -66,7 +66,7 @@ pub struct MemberView {
 impl MemberView {
     /// The answering node.
     #[must_use]
-    pub fn of_self(info: &NodeInfo, service: Service) -> Self {
+    pub(crate) fn of_self(info: &NodeInfo, service: Service) -> Self {
         // A node without links has no address.
         let mesh_addr = (info.mesh_addr.port() != 0).then_some(info.mesh_addr);
         let state = MemberState::Alive.as_str();
@@ -118,7 +118,7 @@ impl MemberView {
 
     /// Whether it is believed alive.
     #[must_use]
-    pub fn is_alive(&self) -> bool {
+    pub(crate) fn is_alive(&self) -> bool {
         self.state == MemberState::Alive.as_str() || self.state == MemberState::Suspect.as_str()
     }
 
@@ -129,21 +129,15 @@ impl MemberView {
 
     /// Whether clients may connect to it.
     #[must_use]
-    pub fn serves_clients(&self) -> bool {
+    pub(crate) fn serves_clients(&self) -> bool {
         self.role.as_deref().is_some_and(|role| role != Role::Cloud.as_str())
             && !self.listeners.is_empty()
-    }
-
-    /// Whether it takes more clients now.
-    #[must_use]
-    pub fn takes_clients(&self) -> bool {
-        self.is_alive() && self.serves_clients() && !self.draining && !self.full
     }
 }
 
 /// All of the mesh.
 #[derive(Debug, Clone, Default)]
-pub struct MeshView {
+pub(crate) struct MeshView {
     /// Its nodes, the answering one included, by name.
     pub members: Vec<MemberView>,
     /// Names by key.
@@ -160,7 +154,7 @@ pub struct MeshView {
 
 /// What a view is made of.
 #[derive(Debug, Clone, Copy)]
-pub struct Seen<'a> {
+pub(crate) struct Seen<'a> {
     /// The other members.
     pub members: &'a [MemberSnapshot],
     /// Those with a link.
@@ -184,7 +178,12 @@ impl Seen<'_> {
 impl MeshView {
     /// The view of a node.
     #[must_use]
-    pub fn new(own: &NodeInfo, seen: Seen<'_>, counters: Counters, links: LinkStats) -> Self {
+    pub(crate) fn new(
+        own: &NodeInfo,
+        seen: Seen<'_>,
+        counters: Counters,
+        links: LinkStats,
+    ) -> Self {
         let peers: BTreeMap<_, _> = seen.peers.iter().map(|peer| (&peer.node_id, peer)).collect();
         let pairs = seen.links.chunk_by(|one, other| one.peer == other.peer);
         let pairs: BTreeMap<_, _> = pairs.map(|pair| (&pair[0].peer, pair)).collect();
@@ -207,7 +206,7 @@ impl MeshView {
 
     /// The same, with what this node keeps for others, whether a link leads there or not.
     #[must_use]
-    pub fn with_custody(mut self, custody: Vec<CustodySnapshot>) -> Self {
+    pub(crate) fn with_custody(mut self, custody: Vec<CustodySnapshot>) -> Self {
         for held in &custody {
             let name = self.name_of(held.peer);
             if let Ok(at) = self.members.binary_search_by(|member| member.node_id.cmp(&name)) {
@@ -235,13 +234,13 @@ impl MeshView {
 
     /// A node's name, or its key while the name is not known.
     #[must_use]
-    pub fn name_of(&self, node: NodeKey) -> String {
+    pub(crate) fn name_of(&self, node: NodeKey) -> String {
         self.names.get(&node).cloned().unwrap_or_else(|| node.to_string())
     }
 
     /// The mesh as metrics.
     #[must_use]
-    pub fn metrics(&self) -> Vec<Metric> {
+    pub(crate) fn metrics(&self) -> Vec<Metric> {
         let Self { counters: core, links, .. } = self;
         let table = [
             ("mesh_frames_total", "Frames taken from peers", core.frames),

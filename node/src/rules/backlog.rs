@@ -28,7 +28,7 @@ const MEASURE_EVERY: Duration = Duration::from_secs(1);
 
 /// The node's outbox.
 #[derive(Clone)]
-pub struct Outbox {
+pub(crate) struct Outbox {
     /// Where it is read.
     pub store: Arc<dyn Store>,
     /// Where it is trimmed.
@@ -37,7 +37,7 @@ pub struct Outbox {
 
 /// One destination's stream. Counts are since the node started.
 #[derive(Debug, Clone, Default, Serialize, ToSchema)]
-pub struct Backlog {
+pub(crate) struct Backlog {
     /// `sink:NAME`, `webhook:NAME` or `bridge:NAME`.
     pub destination: String,
     /// Rows that wait.

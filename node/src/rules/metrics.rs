@@ -13,7 +13,7 @@ use super::{Backlog, Rules};
 impl Rules {
     /// The metrics in Prometheus's text format.
     #[must_use]
-    pub fn metrics(&self) -> String {
+    pub(crate) fn metrics(&self) -> String {
         let (running, backlogs) = (self.running.borrow().clone(), self.backlogs());
         let counts = running.rules().iter().flat_map(|rule| {
             Count::ALL.map(|(count, name)| {

@@ -45,7 +45,7 @@ use verge_runtime::supervise::supervise;
 use verge_service::bridge::Bridge;
 use verge_storage::Batch;
 
-pub use self::backlog::{Backlog, Outbox};
+pub(crate) use self::backlog::{Backlog, Outbox};
 use self::bridge_task::NodeBridge;
 use self::dead_letters::DeadLetters;
 use self::reader::Reader;
@@ -53,13 +53,13 @@ use self::webhook::Webhook;
 use crate::mailbox::shard::ShardMailbox;
 
 /// The start of the key of a replicated rule. Its id follows.
-pub const SETTING_PREFIX: &str = "rule/";
+pub(crate) const SETTING_PREFIX: &str = "rule/";
 
 /// Windows are looked at so often however long they are, so that their journals stay short.
 const JOURNAL_LOOK: Duration = Duration::from_secs(10);
 
 /// The rules that this node knows.
-pub struct Rules {
+pub(crate) struct Rules {
     catalog: Catalog,
     shared: Arc<NodeShared>,
     /// This node's name, role and region.
@@ -73,7 +73,7 @@ pub struct Rules {
 
 /// A rule that this node knows.
 #[derive(Debug, Clone)]
-pub struct Entry {
+pub(crate) struct Entry {
     /// Its id.
     pub id: String,
     /// Whether it is a replicated setting, and not in the configuration.
@@ -143,12 +143,12 @@ impl Rules {
 
     /// What rules can name at this node.
     #[must_use]
-    pub fn catalog(&self) -> &Catalog {
+    pub(crate) fn catalog(&self) -> &Catalog {
         &self.catalog
     }
 
     /// Replaces the configured rules. One that has not changed keeps its counts.
-    pub fn configure(&self, specs: &[RuleSpec]) {
+    pub(crate) fn configure(&self, specs: &[RuleSpec]) {
         let mut entries = self.entries.lock();
         let of = |spec: &RuleSpec| {
             let earlier = entries.configured.iter().find(|entry| entry.id == spec.id);
@@ -159,7 +159,7 @@ impl Rules {
     }
 
     /// Takes the rules among changed settings.
-    pub fn apply(&self, settings: &[Setting]) {
+    pub(crate) fn apply(&self, settings: &[Setting]) {
         let (mut entries, mut has_changed) = (self.entries.lock(), false);
         for setting in settings {
             let Some(id) = setting.key.strip_prefix(SETTING_PREFIX) else { continue };
@@ -180,7 +180,7 @@ impl Rules {
     }
 
     /// Replaces the sinks that functions write to, so that their streams are bounded too.
-    pub fn reserve(&self, sinks: Vec<Destination>) {
+    pub(crate) fn reserve(&self, sinks: Vec<Destination>) {
         let mut entries = self.entries.lock();
         if entries.reserved != sinks {
             entries.reserved = sinks;
@@ -190,7 +190,7 @@ impl Rules {
 
     /// All rules, in the order in which they run.
     #[must_use]
-    pub fn entries(&self) -> Vec<Entry> {
+    pub(crate) fn entries(&self) -> Vec<Entry> {
         let entries = self.entries.lock();
         entries.configured.iter().chain(entries.replicated.values()).cloned().collect()
     }
@@ -202,13 +202,13 @@ impl Rules {
 
     /// Whether a rule applies to this node.
     #[must_use]
-    pub fn applies(&self, spec: &RuleSpec) -> bool {
+    pub(crate) fn applies(&self, spec: &RuleSpec) -> bool {
         spec.applies_to(self.node.1, &self.node.2)
     }
 
     /// The streams of the outbox that rules have written to.
     #[must_use]
-    pub fn backlogs(&self) -> Vec<Backlog> {
+    pub(crate) fn backlogs(&self) -> Vec<Backlog> {
         self.backlogs.snapshot()
     }
 
@@ -243,7 +243,12 @@ impl Rules {
     }
 
     /// Starts the tasks that close windows, bound the outbox, and serve webhooks and bridges.
-    pub fn start(self: &Arc<Self>, runtime: &Handle, outbox: &Outbox, shards: &[ShardMailbox]) {
+    pub(crate) fn start(
+        self: &Arc<Self>,
+        runtime: &Handle,
+        outbox: &Outbox,
+        shards: &[ShardMailbox],
+    ) {
         let parts =
             (self.running.subscribe(), shards[0].clone(), self.backlogs.clone(), outbox.clone());
         let start = move || {

@@ -52,12 +52,11 @@ use crate::access::Access;
 use crate::access::users::PasswordThreads;
 use crate::alarm::Alarm;
 use crate::listener::{self, Arrival, Opening};
-pub use crate::mailbox;
-pub use crate::mailbox::shard::{Completion, Mailboxes, ShardMailbox};
+pub(crate) use crate::mailbox::shard::Mailboxes;
 use crate::packet_trace::PacketTraces;
 
 /// Connections on their way to one shard; accepting waits beyond it.
-pub const ARRIVALS_MAX: usize = 1_024;
+pub(crate) const ARRIVALS_MAX: usize = 1_024;
 
 /// How long listeners are waited for when the node goes down: a QUIC endpoint, for the last words to
 /// clients of other shards.
@@ -68,7 +67,7 @@ const STACK_BYTES: usize = if cfg!(feature = "jq") { 66 << 20 } else { 2 << 20 }
 
 /// What connections that do not read may be owed, in bytes.
 #[derive(Debug, Clone, Copy)]
-pub struct Outputs {
+pub(crate) struct Outputs {
     /// One of them.
     pub one: usize,
     /// All of a shard together, nearly: each may be owed little then.
@@ -76,7 +75,7 @@ pub struct Outputs {
 }
 
 /// What one shard's thread is given.
-pub struct ShardSetup {
+pub(crate) struct ShardSetup {
     /// The shard, with its sessions restored.
     pub core: Shard,
     /// Which one it is.
@@ -107,12 +106,7 @@ pub struct ShardSetup {
 ///
 /// # Errors
 /// The system gives no thread.
-pub fn spawn(setup: ShardSetup) -> io::Result<JoinHandle<()>> {
-    spawn_gathering(setup, Duration::ZERO)
-}
-
-/// As [`spawn`], with `storage.gather`.
-pub(crate) fn spawn_gathering(setup: ShardSetup, gather: Duration) -> io::Result<JoinHandle<()>> {
+pub(crate) fn spawn(setup: ShardSetup, gather: Duration) -> io::Result<JoinHandle<()>> {
     let name = format!("shard-{}", setup.index.0);
     let mailbox = setup.mailboxes.shards[usize::from(setup.index.0)].clone();
     let reader = Reader::spawn(setup.index, mailbox, setup.alarm.clone())?;

@@ -30,7 +30,7 @@ const TICKETS: usize = 1;
 
 /// What was read from the files of a `[tls]` section.
 #[derive(Debug)]
-pub struct Material {
+pub(crate) struct Material {
     certificates: ByName<Arc<CertifiedKey>>,
     /// Who judges clients' certificates, if they are asked for.
     clients: Option<Clients>,
@@ -45,7 +45,7 @@ impl Material {
     ///
     /// # Errors
     /// One is missing or wrong.
-    pub fn load(section: &TlsSection) -> Result<Self, TlsError> {
+    pub(crate) fn load(section: &TlsSection) -> Result<Self, TlsError> {
         let mut expiries = Vec::new();
         let mut certificates = ByName::load(section, &mut expiries)?;
         let clients = match section.client_certificate {
@@ -66,7 +66,7 @@ impl Material {
 
     /// The revocation check of client certificates, if they are asked for.
     #[must_use]
-    pub fn revocation(&self) -> Option<&Arc<Revocation>> {
+    pub(crate) fn revocation(&self) -> Option<&Arc<Revocation>> {
         self.clients.as_ref().map(|clients| &clients.revocation)
     }
 
@@ -82,7 +82,7 @@ impl Material {
 
 /// The present [`Material`] of all listeners.
 #[derive(Debug)]
-pub struct Live {
+pub(crate) struct Live {
     now: ArcSwap<Material>,
     provider: Arc<CryptoProvider>,
 }
@@ -90,12 +90,12 @@ pub struct Live {
 impl Live {
     /// What serves from the start.
     #[must_use]
-    pub fn new(material: Material) -> Arc<Self> {
+    pub(crate) fn new(material: Material) -> Arc<Self> {
         Arc::new(Self { now: ArcSwap::from_pointee(material), provider: provider() })
     }
 
     /// What serves from the next handshake on.
-    pub fn replace(&self, material: Material) {
+    pub(crate) fn replace(&self, material: Material) {
         if let Some((new, old)) = material.revocation().zip(self.revocation()) {
             new.inherit(&old);
         }
@@ -104,7 +104,7 @@ impl Live {
 
     /// The revocation check of client certificates, if they are asked for.
     #[must_use]
-    pub fn revocation(&self) -> Option<Arc<Revocation>> {
+    pub(crate) fn revocation(&self) -> Option<Arc<Revocation>> {
         self.now.load().revocation().cloned()
     }
 
@@ -114,7 +114,7 @@ impl Live {
 
     /// The validity of the certificates that are in use.
     #[must_use]
-    pub fn expiries(&self) -> Vec<Expiry> {
+    pub(crate) fn expiries(&self) -> Vec<Expiry> {
         self.now.load().expiries.clone()
     }
 
@@ -123,7 +123,7 @@ impl Live {
     ///
     /// # Errors
     /// The cryptography lacks what TLS 1.2 and 1.3 need.
-    pub fn server_config(self: &Arc<Self>) -> Result<ServerConfig, TlsError> {
+    pub(crate) fn server_config(self: &Arc<Self>) -> Result<ServerConfig, TlsError> {
         self.config_with(self.verifier())
     }
 
@@ -141,15 +141,10 @@ impl Live {
     }
 
     /// The configuration of listeners on TCP: sessions are resumed by tickets, so that the node
-    /// keeps nothing for who is away.
+    /// keeps nothing for absent clients. The listener decides whether it asks for a certificate.
     ///
     /// # Errors
     /// As for [`Live::server_config`].
-    pub fn tcp_config(self: &Arc<Self>) -> Result<ServerConfig, TlsError> {
-        self.tcp_config_with(self.verifier())
-    }
-
-    /// The same for a listener that decides itself whether it asks for a certificate.
     pub(crate) fn tcp_config_asking(
         self: &Arc<Self>,
         mode: Mode,
@@ -170,7 +165,7 @@ impl Live {
 
     /// Who judges clients' certificates, always as configured at the moment.
     #[must_use]
-    pub fn verifier(self: &Arc<Self>) -> Arc<dyn ClientCertVerifier> {
+    pub(crate) fn verifier(self: &Arc<Self>) -> Arc<dyn ClientCertVerifier> {
         Arc::clone(self) as Arc<dyn ClientCertVerifier>
     }
 }

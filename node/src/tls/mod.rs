@@ -2,7 +2,7 @@
 
 mod asking;
 pub(crate) mod clients;
-pub mod live;
+pub(crate) mod live;
 pub(crate) mod names;
 
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use verge_mesh::provider;
 
 /// Why the listeners' TLS cannot be set up: one line for the operator.
 #[derive(Debug, thiserror::Error)]
-pub enum TlsError {
+pub(crate) enum TlsError {
     /// A key that is needed is not set.
     #[error("{key} is not set: a tls:// or quic:// listener needs it")]
     NotSet {
@@ -29,16 +29,6 @@ pub enum TlsError {
         key: &'static str,
         /// What is wrong with it.
         source: PemError,
-    },
-    /// Kept for programs that name it. A key that does not match is reported as [`Self::Pem`].
-    #[error("{} = {}: {source}: check that {} belongs to it", keys.0, cert.display(), keys.1)]
-    Mismatch {
-        /// The keys that name certificate and private key.
-        keys: (&'static str, &'static str),
-        /// The certificate.
-        cert: PathBuf,
-        /// What rustls said.
-        source: rustls::Error,
     },
     /// The authorities or revocations of clients cannot be used.
     #[error("tls.client_ca = {}: {detail}", ca.display())]

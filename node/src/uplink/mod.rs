@@ -42,7 +42,7 @@ const SENT_BYTES_MAX: u64 = 1 << 30;
 const READS_MAX: usize = 64;
 
 /// What the mesh thread does for the uplink.
-pub enum UplinkOutput {
+pub(crate) enum UplinkOutput {
     /// Send a frame to a cloud peer. If there is no link, say so with
     /// [`Uplink::handle_link_down`].
     Send {
@@ -56,7 +56,7 @@ pub enum UplinkOutput {
 }
 
 /// Rows that were read for a peer.
-pub struct RowsRead(Done);
+pub(crate) struct RowsRead(Done);
 
 /// What a thread that may block has done.
 enum Done {
@@ -74,7 +74,7 @@ struct Read {
 }
 
 /// The uplink of a node. Lives on the mesh thread.
-pub struct Uplink {
+pub(crate) struct Uplink {
     /// `None` for a stream that stays at this node, such as a webhook's.
     streams: BTreeMap<u16, Option<Stream>>,
     /// The nodes of the cloud tier, and whether each has a link.
@@ -100,7 +100,7 @@ impl Uplink {
     ///
     /// # Errors
     /// The store cannot say where the outbox stands.
-    pub fn new(
+    pub(crate) fn new(
         section: UplinkSection,
         store: Arc<dyn Store>,
     ) -> Result<(Self, mpsc::Receiver<RowsRead>), StoreError> {
@@ -147,7 +147,7 @@ impl Uplink {
     }
 
     /// A node of the cloud tier exists; it holds the outbox until it has taken it.
-    pub fn add_peer(&mut self, peer: NodeKey) {
+    pub(crate) fn add_peer(&mut self, peer: NodeKey) {
         self.peers.entry(peer).or_default();
         self.all().for_each(|stream| stream.add_peer(peer));
     }
@@ -162,7 +162,7 @@ impl Uplink {
     }
 
     /// There is a new bulk link to a node of the cloud tier.
-    pub fn handle_link_up(&mut self, peer: NodeKey, now: Now) {
+    pub(crate) fn handle_link_up(&mut self, peer: NodeKey, now: Now) {
         self.peers.insert(peer, true);
         self.rewinders.retain(|(it, _)| *it != peer);
         for number in Vec::from_iter(self.streams.keys().copied()) {
@@ -193,14 +193,14 @@ impl Uplink {
     }
 
     /// The bulk link to a node is gone.
-    pub fn handle_link_down(&mut self, peer: NodeKey) {
+    pub(crate) fn handle_link_down(&mut self, peer: NodeKey) {
         self.packing.link_down(peer);
         self.peers.entry(peer).and_modify(|is_linked| *is_linked = false);
         self.all().for_each(|stream| stream.handle_link_down(peer));
     }
 
     /// An uplink frame arrived.
-    pub fn handle_frame(&mut self, from: NodeKey, bytes: &Bytes, now: Now) {
+    pub(crate) fn handle_frame(&mut self, from: NodeKey, bytes: &Bytes, now: Now) {
         if self.packing.take_credit(from, bytes) {
             return;
         }
@@ -225,13 +225,8 @@ impl Uplink {
         }
     }
 
-    /// A row was appended to the stream of `uplink.select`.
-    pub fn handle_appended(&mut self, seq: u64, now: Now) {
-        self.handle_appended_to(UPLINK_STREAM, seq, now);
-    }
-
     /// A row was appended to a stream of the outbox.
-    pub fn handle_appended_to(&mut self, number: u16, seq: u64, now: Now) {
+    pub(crate) fn handle_appended(&mut self, number: u16, seq: u64, now: Now) {
         let is_new = !self.streams.contains_key(&number);
         if let Err(error) = self.open(number) {
             tracing::warn!(%error, "outbox cannot be read, will be tried again");
@@ -252,7 +247,7 @@ impl Uplink {
     }
 
     /// Rows that were asked for were read.
-    pub fn handle_rows(&mut self, read: RowsRead, now: Now) {
+    pub(crate) fn handle_rows(&mut self, read: RowsRead, now: Now) {
         self.now = now.mono;
         let read = match read {
             RowsRead(Done::Read(read)) => read,
@@ -280,7 +275,7 @@ impl Uplink {
     }
 
     /// Does what is due.
-    pub fn handle_timeout(&mut self, now: Now) {
+    pub(crate) fn handle_timeout(&mut self, now: Now) {
         self.now = now.mono;
         self.copies.handle_timeout(now);
         self.all().for_each(|stream| stream.handle_timeout(now));
@@ -288,7 +283,7 @@ impl Uplink {
 
     /// When [`Uplink::handle_timeout`] wants to be called.
     #[must_use]
-    pub fn poll_timeout(&self) -> Option<Millis> {
+    pub(crate) fn poll_timeout(&self) -> Option<Millis> {
         let streams = self.streams.values().flatten().filter_map(Stream::poll_timeout);
         streams.chain(self.packing.poll_timeout()).chain(self.copies.poll_timeout()).min()
     }
@@ -304,7 +299,7 @@ impl Uplink {
     }
 
     /// What to do next. Reading begins by itself; its result comes through the receiver.
-    pub fn poll_output(&mut self) -> Option<UplinkOutput> {
+    pub(crate) fn poll_output(&mut self) -> Option<UplinkOutput> {
         if let Some(batch) = self.copies.poll_writes() {
             return Some(UplinkOutput::Trim(batch));
         }

@@ -70,7 +70,7 @@ pub(crate) fn is_partition(name: &str) -> bool {
 }
 
 /// The columns of a new table. An existing table gets those that it lacks, as nullable columns.
-pub fn delta_columns() -> Vec<StructField> {
+pub(crate) fn delta_columns() -> Vec<StructField> {
     COLUMNS
         .into_iter()
         .map(|(name, kind, nullable)| StructField::new(name, DataType::Primitive(kind), nullable))
@@ -79,7 +79,7 @@ pub fn delta_columns() -> Vec<StructField> {
 
 /// The same columns in memory.
 #[must_use]
-pub fn arrow_schema() -> SchemaRef {
+pub(crate) fn arrow_schema() -> SchemaRef {
     let fields: Vec<Field> = COLUMNS
         .into_iter()
         .map(|(name, kind, nullable)| Field::new(name, arrow_type(&kind), nullable))

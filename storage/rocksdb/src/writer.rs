@@ -22,7 +22,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::{Builder, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use verge_storage::{Batch, Committed, Op, Promise, Store, StoreError};
@@ -139,20 +139,6 @@ impl Writer {
     /// When the operating system gives no thread.
     #[must_use]
     pub fn spawn(store: Arc<dyn Store>, capacity: usize) -> (WriterHandle, JoinHandle<()>) {
-        Self::spawn_gathering(store, capacity, Duration::ZERO)
-    }
-
-    /// As [`spawn`](Self::spawn); after each group, what comes within `gather` waits for the next,
-    /// so that a disk which wears is written in larger pieces.
-    ///
-    /// # Panics
-    /// When the operating system gives no thread.
-    #[must_use]
-    pub fn spawn_gathering(
-        store: Arc<dyn Store>,
-        capacity: usize,
-        gather: Duration,
-    ) -> (WriterHandle, JoinHandle<()>) {
         let shared = Arc::new(Shared::default());
         shared.state.lock().committer = Some(Committer::default());
         let [open, running] = [(); 2].map(|()| Closer(Arc::clone(&shared)));
@@ -160,7 +146,7 @@ impl Writer {
         let handle = WriterHandle { shared, store: Arc::downgrade(&store), capacity, _open };
         let thread = Builder::new()
             .name("storage".into())
-            .spawn(move || write(&*store, gather, &running))
+            .spawn(move || write(&*store, &running))
             .expect("a process that starts can start one more thread");
         (handle, thread)
     }
@@ -188,7 +174,7 @@ impl WriterHandle {
     ///
     /// # Errors
     /// As there. `settled` is unchanged then.
-    pub fn submit_behind(
+    pub(crate) fn submit_behind(
         &self,
         settled: &mut Batch,
         batch: Batch,
@@ -302,7 +288,7 @@ impl WriterHandle {
 
     /// Whether no completion is awaited: a batch under [`Promise::Memory`] would be completed at once.
     #[must_use]
-    pub fn is_unawaited(&self) -> bool {
+    pub(crate) fn is_unawaited(&self) -> bool {
         self.shared.awaited.load(Ordering::Acquire) == 0
     }
 
@@ -335,8 +321,7 @@ impl WriterHandle {
 }
 
 /// The writer's thread.
-#[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do meanwhile")]
-fn write(store: &dyn Store, pause: Duration, Closer(shared): &Closer) {
+fn write(store: &dyn Store, Closer(shared): &Closer) {
     let mut state = shared.state.lock();
     loop {
         let has_work = !state.queue.released.is_empty();
@@ -344,7 +329,6 @@ fn write(store: &dyn Store, pause: Duration, Closer(shared): &Closer) {
             let group = state.queue.take_group();
             MutexGuard::unlocked(&mut state, || {
                 committer.commit(group, true, store, shared);
-                std::thread::sleep(pause);
             });
             state.committer = Some(committer);
         } else if state.is_closed {

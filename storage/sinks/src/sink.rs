@@ -195,7 +195,7 @@ impl Failure {
     }
 
     /// A server's error: a rejection, or else a refusal.
-    pub fn of_answer(is_rejected: bool, cause: String) -> Self {
+    pub(crate) fn of_answer(is_rejected: bool, cause: String) -> Self {
         if is_rejected { Self::Rejected(cause) } else { Self::Refused(cause) }
     }
 

@@ -79,7 +79,7 @@ impl<'a> Rewrite<'a> {
     ///
     /// # Errors
     /// The store's; and any other of `change`.
-    pub fn each_row(
+    pub(crate) fn each_row(
         &mut self,
         family: Family,
         range: &KeyRange,

@@ -205,7 +205,10 @@ impl QueueRecord {
     ///
     /// # Errors
     /// The bytes are no such record.
-    pub fn decode_early(version: u8, body: &[u8]) -> Result<(Self, QueueState), RecordError> {
+    pub(crate) fn decode_early(
+        version: u8,
+        body: &[u8],
+    ) -> Result<(Self, QueueState), RecordError> {
         if version != PLAIN && version != SHARED {
             let (record, known) = (Self::NAME, Self::VERSION);
             return Err(RecordError::UnknownVersion { record, version, known });

@@ -16,14 +16,6 @@ pub struct LogPlace {
 }
 
 impl MeshCore {
-    /// The node that is to have second copies of this one's sessions, of those that are up and
-    /// linked: a regional one before others, then by rendezvous, so that each node that is lost leaves
-    /// its part to several.
-    #[must_use]
-    pub fn choose_buddy(&self) -> Option<NodeKey> {
-        self.backup_candidates().next()
-    }
-
     /// All nodes that could, the best first.
     pub fn backup_candidates(&self) -> impl Iterator<Item = NodeKey> {
         let reached = |node| {

@@ -160,7 +160,7 @@ impl Sender {
     }
 
     /// The peer wants what comes after `last`.
-    pub fn handle_resume(&mut self, last: u64, now: Now) {
+    pub(crate) fn handle_resume(&mut self, last: u64, now: Now) {
         match self.state {
             SenderState::Disconnected => return,
             SenderState::AwaitingResume | SenderState::Streaming => {}

@@ -51,7 +51,7 @@ pub fn prepare(text: &str) -> Option<UserName> {
 /// A password as keys are derived from it. What is no text, or has characters that SASLprep does
 /// not know, stays as it is.
 #[must_use]
-pub fn prepare_password(password: &[u8]) -> Cow<'_, [u8]> {
+pub(crate) fn prepare_password(password: &[u8]) -> Cow<'_, [u8]> {
     let Ok(text) = std::str::from_utf8(password) else { return Cow::Borrowed(password) };
     match stringprep::saslprep(text) {
         Ok(Cow::Borrowed(text)) => Cow::Borrowed(text.as_bytes()),

@@ -13,7 +13,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -133,8 +133,9 @@ impl Users {
     }
 
     /// The text of a file with these users, sorted by name.
-    #[must_use]
-    pub fn to_text(&self) -> String {
+    #[cfg(test)]
+    fn to_text(&self) -> String {
+        use std::fmt::Write as _;
         let mut text = format!("{HEADING}\n");
         if let Some(secret) = &self.salt_secret {
             let _ = writeln!(text, "{SALT_SECRET} {secret}");

@@ -93,7 +93,7 @@ impl Copies {
 
     /// Whether there are copies, or may be.
     #[must_use]
-    pub fn are_made(&self) -> bool {
+    pub(crate) fn are_made(&self) -> bool {
         self.copying != Copying::Alone
     }
 

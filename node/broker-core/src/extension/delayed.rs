@@ -99,7 +99,7 @@ impl DelayedBounds {
     }
 
     /// Takes one that was accepted in an earlier incarnation, whatever the bounds are now.
-    pub fn take_stored(&self, bytes: usize) {
+    pub(crate) fn take_stored(&self, bytes: usize) {
         self.messages.fetch_add(1, Ordering::Relaxed);
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }

@@ -57,7 +57,7 @@ pub struct Extensions {
 impl Extensions {
     /// Whether a client's User Name is needed after CONNECT.
     #[must_use]
-    pub fn keep_user(&self) -> bool {
+    pub(crate) fn keep_user(&self) -> bool {
         let rewrites = self.rewrites.of_publish() || self.rewrites.of_subscribe();
         let rules = rewrites || self.sessions.of_users();
         rules || !self.auto_subscribe.is_empty() || !self.events.on.is_empty()

@@ -89,7 +89,7 @@ impl Places {
 
     /// How far this node is from a place, if it says where it stands.
     #[must_use]
-    pub fn distance_from_here(&self, at: LatLon) -> Option<f64> {
+    pub(crate) fn distance_from_here(&self, at: LatLon) -> Option<f64> {
         Some(self.own_position()?.degrees().distance_m(at))
     }
 

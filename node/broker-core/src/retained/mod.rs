@@ -228,7 +228,7 @@ impl Retained {
     }
 
     /// Whether there is no memory for the topic of a message or a removal just now. A message is counted then.
-    pub fn lacks_memory_for(&self, message: &Message, memory: &Memory) -> bool {
+    pub(crate) fn lacks_memory_for(&self, message: &Message, memory: &Memory) -> bool {
         let topic = message.topic.as_str();
         if topic.len() <= TOPIC_BYTES_USUAL || !memory.is_short() {
             return false;
@@ -348,7 +348,7 @@ impl Retained {
 
     /// Topics whose hashes lie between two, both included, that are compared with a node.
     #[must_use]
-    pub fn topics_between(
+    pub(crate) fn topics_between(
         &self,
         with: With,
         first: u64,
@@ -360,7 +360,7 @@ impl Retained {
 
     /// What is known of a topic, and when a removal of it is forgotten.
     #[must_use]
-    pub fn get_due(&self, topic: &str) -> Option<(RetainedValue, Option<UnixMillis>)> {
+    pub(crate) fn get_due(&self, topic: &str) -> Option<(RetainedValue, Option<UnixMillis>)> {
         self.store.read().get_due(topic)
     }
 

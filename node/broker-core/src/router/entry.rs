@@ -115,7 +115,7 @@ impl Entry {
     }
 
     /// Says whether a member of a group is connected.
-    pub fn set_online(&mut self, parts: &FilterParts<'_>, session: SessionNo, online: bool) {
+    pub(crate) fn set_online(&mut self, parts: &FilterParts<'_>, session: SessionNo, online: bool) {
         if let Self::Many(many) = self {
             many.set_online(parts, session, online);
         }
@@ -127,7 +127,7 @@ impl Entry {
     }
 
     /// Takes note that a node wants the filter.
-    pub fn add_remote(
+    pub(crate) fn add_remote(
         &mut self,
         parts: &FilterParts<'_>,
         node: NodeKey,
@@ -148,7 +148,7 @@ impl Entry {
     }
 
     /// Takes note that a node wants the filter no more.
-    pub fn remove_remote(&mut self, parts: &FilterParts<'_>, node: NodeKey) {
+    pub(crate) fn remove_remote(&mut self, parts: &FilterParts<'_>, node: NodeKey) {
         match self {
             Self::Remote(known) if parts.is_bare() && *known == node => *self = Self::Nobody,
             Self::Nobody | Self::One(_) | Self::Remote(_) => {}
@@ -203,7 +203,7 @@ impl Entry {
     }
 
     /// Whether the route of these parts is one of this node's.
-    pub fn has_route(&self, parts: &FilterParts<'_>) -> bool {
+    pub(crate) fn has_route(&self, parts: &FilterParts<'_>) -> bool {
         match self {
             Self::Nobody | Self::Remote(_) => false,
             Self::One(_) => parts.is_bare(),

@@ -64,7 +64,7 @@ impl ExactFilters {
     }
 
     /// Takes note that a node wants the bare filter, if nobody else wants any form of it; whether that is so.
-    pub fn add_sole(&mut self, filter: &str, node: NodeKey) -> bool {
+    pub(crate) fn add_sole(&mut self, filter: &str, node: NodeKey) -> bool {
         self.get(filter).is_none() && self.soles.get_or_insert(filter, node) == node
     }
 
@@ -107,14 +107,22 @@ impl ExactFilters {
     }
 
     /// Visits one part of what [`get`](Self::get) finds, in no order; `false`: there is no such part, nor a later one.
-    pub fn for_each_of(&self, part: usize, mut visit: impl FnMut(&Arc<str>, &Entry)) -> bool {
+    pub(crate) fn for_each_of(
+        &self,
+        part: usize,
+        mut visit: impl FnMut(&Arc<str>, &Entry),
+    ) -> bool {
         let Some(filters) = self.entries.part(part) else { return false };
         filters.for_each(|exact| visit(&exact.text, &exact.entry));
         true
     }
 
     /// The same for the routes of other nodes, all of them.
-    pub fn remote_routes_of(&self, part: usize, visit: &mut impl FnMut(NodeKey, &str)) -> bool {
+    pub(crate) fn remote_routes_of(
+        &self,
+        part: usize,
+        visit: &mut impl FnMut(NodeKey, &str),
+    ) -> bool {
         self.soles.part(part).for_each(|(node, filter)| visit(node, filter));
         self.for_each_of(part, |filter, entry| entry.remote_routes(filter, visit))
     }

@@ -165,7 +165,7 @@ impl Router {
 
     /// What is configured of shared subscriptions.
     #[must_use]
-    pub fn shared_settings(&self) -> &SharedSettings {
+    pub(crate) fn shared_settings(&self) -> &SharedSettings {
         &self.settings
     }
 
@@ -238,17 +238,7 @@ impl Router {
 
     /// Moves a session's subscription from one stream to another: a message finds either the one or
     /// the other. Returns the route other nodes must now be told of, if the one was not there.
-    pub fn retag(
-        &self,
-        filter: &TopicFilter,
-        from: StreamTag,
-        subscriber: Subscriber,
-    ) -> Option<TopicFilter> {
-        self.retag_selecting(filter, from, subscriber, None)
-    }
-
-    /// The same for one that may want only some messages.
-    pub(crate) fn retag_selecting(
+    pub(crate) fn retag(
         &self,
         filter: &TopicFilter,
         from: StreamTag,
@@ -284,7 +274,7 @@ impl Router {
     }
 
     /// Says whether a session's client is connected, to the groups it is a member of.
-    pub fn set_online<'f>(
+    pub(crate) fn set_online<'f>(
         &self,
         session: SessionNo,
         groups: impl Iterator<Item = &'f TopicFilter>,
@@ -360,7 +350,7 @@ impl Router {
 
     /// Whether somebody of a group, named by its whole filter, is connected here or at a node in reach.
     #[must_use]
-    pub fn is_awake(&self, group: &str) -> bool {
+    pub(crate) fn is_awake(&self, group: &str) -> bool {
         let parts = FilterParts::of(group);
         let table = self.table.read();
         let found = table.entry(parts.filter).and_then(|entry| entry.group(parts.text));
@@ -384,7 +374,7 @@ impl Router {
 
     /// Takes note of what another node wants, and then of what it wants no more. Applying a change twice is
     /// the same as once. A long one is seen in parts.
-    pub fn set_remote<S: RouteText>(
+    pub(crate) fn set_remote<S: RouteText>(
         &self,
         node: NodeKey,
         added: &[S],
@@ -418,7 +408,7 @@ impl Router {
     }
 
     /// Takes note how far another node's routes are known. No plan depends on it.
-    pub fn set_head(&self, node: NodeKey, head: RouteHead) {
+    pub(crate) fn set_head(&self, node: NodeKey, head: RouteHead) {
         self.table.write().remotes.set_head(node, head);
     }
 
@@ -429,14 +419,14 @@ impl Router {
     }
 
     /// As [`set_remote`](Self::set_remote), for what another region wants, or all others together.
-    pub fn set_region<S: RouteText>(&self, region: NodeKey, added: &[S], removed: &[S]) {
+    pub(crate) fn set_region<S: RouteText>(&self, region: NodeKey, added: &[S], removed: &[S]) {
         self.table.write().remotes.is_a_region(region);
         self.set_remote(region, added, removed);
     }
 
     /// Says whether a node can be reached now. What is for all of its subscribers is sent to it in
     /// any case; a shared group's message goes rather to a node in reach.
-    pub fn set_reachable(&self, node: NodeKey, reachable: bool) {
+    pub(crate) fn set_reachable(&self, node: NodeKey, reachable: bool) {
         self.table.write().remotes.set_reachable(node, reachable);
         self.changed();
     }
@@ -454,7 +444,7 @@ impl Router {
     }
 
     /// As [`matches`](Self::matches), of a message from somewhere.
-    pub fn matches_from(
+    pub(crate) fn matches_from(
         &self,
         topic: &str,
         origin: Origin<'_>,

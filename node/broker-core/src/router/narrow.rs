@@ -90,7 +90,7 @@ impl Narrow {
 
     /// Whether it depends on more than the topic and the node a message is published at.
     #[must_use]
-    pub fn is_circle(&self) -> bool {
+    pub(crate) fn is_circle(&self) -> bool {
         matches!(self, Self::Circle(_) | Self::Near(_))
     }
 }

@@ -67,7 +67,7 @@ impl<'a> FilterParts<'a> {
 
     /// Whether a client may subscribe to it: prefixes are whole, in their order, and each once.
     #[must_use]
-    pub fn is_well_formed(&self) -> bool {
+    pub(crate) fn is_well_formed(&self) -> bool {
         let first = self.filter.split_inclusive('/').next().unwrap_or_default();
         let prefixes =
             [LOCAL_PREFIX, REGION_PREFIX, GEO_PREFIX, EXCLUSIVE_PREFIX, SHARE_PREFIX, "$queue/"];
@@ -101,7 +101,7 @@ impl<'a> FilterParts<'a> {
 
 /// Whether a valid filter has a wildcard: `+` and `#` stand nowhere else in it [MQTT-4.7.1-1].
 #[must_use]
-pub fn has_wildcard(filter: &str) -> bool {
+pub(crate) fn has_wildcard(filter: &str) -> bool {
     filter.bytes().any(|byte| matches!(byte, b'+' | b'#'))
 }
 

@@ -119,7 +119,7 @@ impl RemoteNodes {
     }
 
     /// Says how far a node's routes are known.
-    pub fn set_head(&mut self, node: NodeKey, head: RouteHead) {
+    pub(crate) fn set_head(&mut self, node: NodeKey, head: RouteHead) {
         self.heads.insert(node, head);
     }
 
@@ -130,7 +130,7 @@ impl RemoteNodes {
     }
 
     /// Says whether a node can be reached.
-    pub fn set_reachable(&mut self, node: NodeKey, reachable: bool) {
+    pub(crate) fn set_reachable(&mut self, node: NodeKey, reachable: bool) {
         if reachable {
             self.unreachable.remove(&node);
         } else {
@@ -169,7 +169,7 @@ impl RemoteNodes {
     }
 
     /// Takes note that a key stands for a region.
-    pub fn is_a_region(&mut self, region: NodeKey) {
+    pub(crate) fn is_a_region(&mut self, region: NodeKey) {
         self.regions.insert(region);
     }
 
@@ -181,7 +181,7 @@ impl RemoteNodes {
 
     /// Whether a node can be reached, as far as is known.
     #[must_use]
-    pub fn is_reachable(&self, node: NodeKey) -> bool {
+    pub(crate) fn is_reachable(&self, node: NodeKey) -> bool {
         !self.unreachable.contains(&node)
     }
 }

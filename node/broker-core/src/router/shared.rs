@@ -192,7 +192,7 @@ impl Group {
     }
 
     /// Says whether a member is connected.
-    pub fn set_online(&mut self, of: Who, online: bool) {
+    pub(crate) fn set_online(&mut self, of: Who, online: bool) {
         self.awake.take();
         if let Some(member) = self.members.get_mut(of) {
             let before = std::mem::replace(&mut member.online, online);
@@ -208,7 +208,7 @@ impl Group {
 
     /// Whether this node has a member.
     #[must_use]
-    pub fn has_members(&self) -> bool {
+    pub(crate) fn has_members(&self) -> bool {
         !self.members.is_empty()
     }
 
@@ -308,14 +308,14 @@ impl Group {
     }
 
     /// Takes note that a node has members.
-    pub fn add_remote(&mut self, node: NodeKey) {
+    pub(crate) fn add_remote(&mut self, node: NodeKey) {
         if let Err(place) = self.remotes.binary_search(&node) {
             self.remotes.insert(place, node);
         }
     }
 
     /// Takes note that a node has members no more.
-    pub fn remove_remote(&mut self, node: NodeKey) {
+    pub(crate) fn remove_remote(&mut self, node: NodeKey) {
         if let Ok(place) = self.remotes.binary_search(&node) {
             self.remotes.remove(place);
         }
@@ -323,7 +323,7 @@ impl Group {
 
     /// Whether a member here is connected, or one at a reachable node.
     #[must_use]
-    pub fn is_awake(&self, nodes: &RemoteNodes) -> bool {
+    pub(crate) fn is_awake(&self, nodes: &RemoteNodes) -> bool {
         let is_online = |node: &NodeKey| nodes.standing(*node, self.name()) == Standing::Online;
         self.online > 0 || self.remotes.iter().any(is_online)
     }

@@ -45,13 +45,13 @@ fn each_stream_gets_a_message_once_however_many_of_its_filters_match() {
 fn a_route_lasts_while_a_subscription_goes_from_stream_to_stream() {
     let router = Router::new();
     assert!(router.subscribe(&filter("a"), of(0)).advertise.is_some());
-    assert_eq!(router.retag(&filter("a"), StreamTag(0), of(4)), None);
+    assert_eq!(router.retag(&filter("a"), StreamTag(0), of(4), None), None);
     assert_eq!((tags(&router, "a"), router.subscription_count()), (vec![4], 1));
-    assert_eq!(router.retag(&filter("a"), StreamTag(4), of(0)), None);
+    assert_eq!(router.retag(&filter("a"), StreamTag(4), of(0), None), None);
     let gone = router.unsubscribe(&filter("a"), SessionNo(1), StreamTag(0));
     assert_eq!(gone.withdraw, Some(filter("a")));
     // What was not there is there after it, and other nodes are told.
-    assert_eq!(router.retag(&filter("a"), StreamTag(0), of(4)), Some(filter("a")));
+    assert_eq!(router.retag(&filter("a"), StreamTag(0), of(4), None), Some(filter("a")));
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn a_group_counts_streams_as_members_and_keeps_count_of_who_is_connected() {
         all
     };
     assert_eq!(got(4), [4, 4, 8, 8]);
-    router.retag(&group, StreamTag(8), Subscriber { online: false, ..of(0) });
+    router.retag(&group, StreamTag(8), Subscriber { online: false, ..of(0) }, None);
     assert_eq!(got(2), [4, 4], "a member that is away gets nothing while another is there");
     router.set_online(SessionNo(1), [group.clone()].iter(), true);
     assert_eq!(got(2), [0, 4]);

@@ -143,7 +143,11 @@ impl<V> LevelTrie<V> {
 
     /// Visits the value of every filter that wants what is published to `topic`. Gives how many nodes
     /// it looked at: with `+` in many places they can be as many as there are.
-    pub fn filters_matching<'t>(&'t self, topic: &str, mut visit: impl FnMut(&'t V)) -> usize {
+    pub(crate) fn filters_matching<'t>(
+        &'t self,
+        topic: &str,
+        mut visit: impl FnMut(&'t V),
+    ) -> usize {
         // "The Server MUST NOT match Topic Filters starting with a wildcard character (# or +) with
         // Topic Names beginning with a $ character." [MQTT-4.7.2-1]
         let dollar = topic.starts_with('$');
@@ -190,7 +194,7 @@ impl<V> LevelTrie<V> {
     }
 
     /// The same for one part of them, some thousands; `false`: there is no such part, nor a later one.
-    pub fn for_each_of(&self, part: usize, mut visit: impl FnMut(&str, &V)) -> bool {
+    pub(crate) fn for_each_of(&self, part: usize, mut visit: impl FnMut(&str, &V)) -> bool {
         let Some(block) = self.nodes.block(part) else { return false };
         let mut path = String::new();
         for (at, node) in block.filter(|(_, node)| node.here.is_some() || node.multi.is_some()) {

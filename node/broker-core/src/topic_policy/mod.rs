@@ -189,7 +189,7 @@ impl TopicRules {
     /// The promise at which a message is taken over from another node, which then forgets it: that of its topic,
     /// and at `least` that of this node.
     #[must_use]
-    pub fn custody_promise(&self, topic: &str, least: Promise) -> Promise {
+    pub(crate) fn custody_promise(&self, topic: &str, least: Promise) -> Promise {
         if self.reloads() > 0 {
             return self.current(|it| it.custody_promise(topic, least));
         }
@@ -202,7 +202,7 @@ impl TopicRules {
     /// The promise at which packet ids of QoS 2 are stored, where a listener promises `least`. They serve all topics
     /// of a session: one that a power failure takes, or brings back, makes a later message pass for a repetition.
     #[must_use]
-    pub fn packet_id_promise(&self, least: Promise) -> Promise {
+    pub(crate) fn packet_id_promise(&self, least: Promise) -> Promise {
         if self.reloads() > 0 {
             return self.current(|it| it.packet_id_promise(least));
         }
@@ -214,7 +214,7 @@ impl TopicRules {
     /// The promise at which a subscription is stored: the strictest of the topics that it may match, and at `least`
     /// this one. Without it no message would be owed.
     #[must_use]
-    pub fn subscription_promise(&self, filter: &TopicFilter, least: Promise) -> Promise {
+    pub(crate) fn subscription_promise(&self, filter: &TopicFilter, least: Promise) -> Promise {
         if self.reloads() > 0 {
             return self.current(|it| it.subscription_promise(filter, least));
         }

@@ -16,7 +16,7 @@ impl ClientSession {
     ///
     /// # Errors
     /// The server broke the protocol; the transport is to be closed.
-    pub fn handle_packet(&mut self, packet: Packet<'_>) -> Result<(), Fault> {
+    pub(crate) fn handle_packet(&mut self, packet: Packet<'_>) -> Result<(), Fault> {
         let packet_type = packet.packet_type();
         match (self.phase, packet) {
             (Phase::Opening, Packet::Connack(connack)) => return self.handle_connack(&connack),

@@ -49,7 +49,7 @@ pub enum ProtocolVersion {
 impl ProtocolVersion {
     /// The version with this Protocol Level.
     #[must_use]
-    pub const fn from_level(level: u8) -> Option<Self> {
+    pub(crate) const fn from_level(level: u8) -> Option<Self> {
         match level {
             3 => Some(Self::V3),
             4 => Some(Self::V4),

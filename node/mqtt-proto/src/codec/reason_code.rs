@@ -121,7 +121,7 @@ impl ReasonCode {
 
     /// The Connect Return code that tells a 3.1 or 3.1.1 client the same (3.1.1, table 3.1).
     #[must_use]
-    pub const fn connect_return_code(self) -> u8 {
+    pub(crate) const fn connect_return_code(self) -> u8 {
         if !self.is_error() {
             return 0;
         }
@@ -137,7 +137,7 @@ impl ReasonCode {
 
     /// The reason code a Connect Return code of 3.1 or 3.1.1 stands for.
     #[must_use]
-    pub const fn from_connect_return_code(code: u8) -> Option<Self> {
+    pub(crate) const fn from_connect_return_code(code: u8) -> Option<Self> {
         match code {
             0 => Some(Self::Success),
             1 => Some(Self::UnsupportedProtocolVersion),

@@ -223,7 +223,7 @@ impl Measure {
 
     /// Whether a string or binary field cannot be written, since its length has no encoding.
     #[must_use]
-    pub const fn has_overlong_field(&self) -> bool {
+    pub(crate) const fn has_overlong_field(&self) -> bool {
         self.overlong
     }
 }

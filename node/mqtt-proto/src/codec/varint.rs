@@ -21,7 +21,7 @@ impl Varint {
     /// "The encoded value MUST use the minimum number of bytes necessary to represent the value."
     /// [MQTT-1.5.5-1]
     #[must_use]
-    pub const fn is_minimal(self) -> bool {
+    pub(crate) const fn is_minimal(self) -> bool {
         self.size == encoded_len(self.value as usize)
     }
 }

@@ -298,7 +298,7 @@ impl Connection {
 
     /// Whether a CONNECT awaits [`accept`](Self::accept) or [`close`](Self::close).
     #[must_use]
-    pub const fn is_awaiting_decision(&self) -> bool {
+    pub(crate) const fn is_awaiting_decision(&self) -> bool {
         matches!(self.state, State::AwaitingDecision { .. })
     }
 

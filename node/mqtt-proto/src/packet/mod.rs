@@ -118,7 +118,7 @@ impl PacketType {
     /// The flags a packet of this type has in its first byte, unless it is PUBLISH.
     /// [MQTT-2.1.3-1]
     #[must_use]
-    pub const fn reserved_flags(self) -> u8 {
+    pub(crate) const fn reserved_flags(self) -> u8 {
         match self {
             Self::Pubrel | Self::Subscribe | Self::Unsubscribe => 0b0010,
             Self::Connect

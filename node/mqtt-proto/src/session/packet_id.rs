@@ -34,7 +34,7 @@ impl PacketIds {
 
     /// The same, beginning at this place in the band.
     #[must_use]
-    pub const fn beginning_at(self, place: u16) -> Self {
+    pub(crate) const fn beginning_at(self, place: u16) -> Self {
         Self { next: 1 + place % BAND_IDS, ..self }
     }
 

@@ -25,7 +25,7 @@ static INSTANCE: LazyLock<Option<Arc<OwnedFd>>> = LazyLock::new(|| {
 static ARE_MISSED: AtomicBool = AtomicBool::new(false);
 
 /// Whether some file's changes cause no events, so that files must be polled.
-pub fn are_missed() -> bool {
+pub(crate) fn are_missed() -> bool {
     ARE_MISSED.load(Ordering::Relaxed)
 }
 

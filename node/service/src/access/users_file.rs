@@ -37,7 +37,7 @@ fn advice(error: &io::Error) -> &'static str {
 ///
 /// # Errors
 /// It cannot be read, or a line is invalid.
-pub fn read_users(path: &Path) -> Result<Users, UsersFileError> {
+pub(crate) fn read_users(path: &Path) -> Result<Users, UsersFileError> {
     let failed = |source| UsersFileError::Read { path: path.to_owned(), source };
     let file = File::open(path).map_err(failed)?;
     // Waits while `verge passwd` writes in place. A file system without locks is read anyway.

@@ -18,21 +18,10 @@ use super::{Cause, FleetError, Issuer, Local, Managed};
 use crate::access::settings::{Issuers, Settings};
 
 /// Gives the node its key, certificates and grant, and the mesh its first revision.
+/// Returns the texts of tokens for nodes of these roles. No earlier certificate is revoked.
 ///
 /// # Errors
 /// The CA cannot issue a node's certificate, or the data directory cannot be written.
-pub fn enrol_first_node(
-    local: impl Local,
-    hosts: Vec<String>,
-    edits: Vec<Edit>,
-) -> Result<(), FleetError> {
-    found_mesh(local, hosts, edits, &[]).map(drop)
-}
-
-/// The same, with tokens for nodes of these roles, whose texts it returns. No earlier certificate is revoked.
-///
-/// # Errors
-/// As there.
 pub fn found_mesh(
     local: impl Local,
     hosts: Vec<String>,

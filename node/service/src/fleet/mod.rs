@@ -68,7 +68,7 @@ pub use self::admission::NAME_DIGITS;
 pub use self::apply::{PROGRAM, Preview};
 pub use self::draining::Backlog;
 pub use self::error::{Cause, FleetError};
-pub use self::first_node::{enrol_first_node, found_mesh};
+pub use self::first_node::found_mesh;
 pub use self::inspect::{report_problems, unreadable_files};
 pub use self::issuer::Issuer;
 pub use self::layer::is_in_file_name;

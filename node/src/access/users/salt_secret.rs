@@ -13,7 +13,7 @@ const FILE: &str = "salt-secret";
 
 /// Gives `authn` the secret in the data directory, creating it at the first start. A failure is
 /// only logged, because a node must start on a full disk.
-pub fn load_salt_secret(authn: &Authn, data_dir: &Path) {
+pub(crate) fn load_salt_secret(authn: &Authn, data_dir: &Path) {
     match load_or_create(data_dir) {
         Ok(secret) => authn.set_salt_secret(&secret),
         Err(error) => tracing::warn!(

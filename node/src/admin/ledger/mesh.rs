@@ -27,7 +27,7 @@ const ANSWER_BYTES_MAX: u64 = 4 << 20;
 /// `GET /api/v1/ledger?scope=mesh`
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub struct MeshLedgerAnswer {
+pub(crate) struct MeshLedgerAnswer {
     /// All classes together, of all nodes.
     #[serde(flatten)]
     pub all: BooksAnswer,
@@ -50,7 +50,7 @@ pub struct MeshLedgerAnswer {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 #[schema(as = MeshHandover)]
-pub struct HandoverAnswer {
+pub(crate) struct HandoverAnswer {
     /// Settled by old owners.
     pub handed_over: u64,
     /// Opened by new ones.
@@ -66,7 +66,7 @@ pub struct HandoverAnswer {
 /// The books of one node, in short.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub struct NodeBooks {
+pub(crate) struct NodeBooks {
     /// The node.
     pub node_id: String,
     /// Debts opened.
@@ -86,7 +86,7 @@ pub struct NodeBooks {
 /// A member that did not answer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
-pub struct Unanswered {
+pub(crate) struct Unanswered {
     /// The node.
     pub node_id: String,
     /// Why.

@@ -77,7 +77,7 @@ impl Link {
         Packet::Connect(connect)
             .encode(ProtocolVersion::V5, &mut bytes)
             .map_err(ApiError::invalid)?;
-        let stream = listener.open_as(client, origin, bytes.into()).await;
+        let stream = listener.open(client, origin, bytes.into()).await;
         let stream = stream
             .map_err(|error| ApiError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()))?;
         let (input, output, messages, released) = <_>::default();

@@ -25,7 +25,7 @@ const FIND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `GET /api/v1/sessions/{client}`
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
-pub struct FoundAnswer {
+pub(crate) struct FoundAnswer {
     client: String,
     /// Who owns it, as far as its homes know; `null`: nobody does, or only a client that does not
     /// stay.
@@ -46,7 +46,7 @@ pub struct FoundAnswer {
 
 /// The second copy of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-pub struct CopyAnswer {
+pub(crate) struct CopyAnswer {
     node: String,
     state: &'static str,
     /// Whether that node was sent all sessions of this one.
@@ -57,7 +57,7 @@ pub struct CopyAnswer {
 
 /// The owner of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-pub struct OwnerAnswer {
+pub(crate) struct OwnerAnswer {
     node: String,
     epoch: u64,
     /// Whether the mesh believes that it is alive.
@@ -73,14 +73,14 @@ const KEYS_ASKED_MAX: usize = 32;
 
 /// A log of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-pub struct FragmentAnswer {
+pub(crate) struct FragmentAnswer {
     node: String,
     epoch: u64,
 }
 
 /// A node that keeps a session's entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-pub struct HomeAnswer {
+pub(crate) struct HomeAnswer {
     node: String,
     state: &'static str,
 }

@@ -21,7 +21,7 @@ use crate::mesh::view::MeshView;
 
 /// An entry of `GET /api/v1/handovers`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct HandoverAnswer {
+pub(crate) struct HandoverAnswer {
     client: String,
     /// `taking` or `giving`.
     side: String,

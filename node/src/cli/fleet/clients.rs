@@ -9,7 +9,7 @@ use crate::cli::api::escaped;
 use crate::cli::ctl::{CLIENTS, CtlArgs, SESSIONS, get, post, table};
 
 #[derive(Debug, Args)]
-pub struct DeleteArgs {
+pub(crate) struct DeleteArgs {
     /// The client's realm, if several have a client of that name
     #[arg(long, global = true, value_name = "NAME")]
     realm: Option<String>,

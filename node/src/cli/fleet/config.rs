@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const NAMED_MAX: usize = 5;
 
 #[derive(Debug, Args)]
-pub struct ConfigArgs {
+pub(crate) struct ConfigArgs {
     /// Only ask the nodes what would happen
     #[arg(long, global = true)]
     dry_run: bool,

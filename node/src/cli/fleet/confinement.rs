@@ -12,7 +12,7 @@ use crate::cli::ctl::CtlArgs;
 const PATH: &str = "/api/v1/confinement";
 
 #[derive(Debug, Args)]
-pub struct ConfinementArgs {
+pub(crate) struct ConfinementArgs {
     #[command(subcommand)]
     change: Option<Change>,
 }

@@ -37,7 +37,7 @@ struct GrantArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct TokenArgs {
+pub(crate) struct TokenArgs {
     /// The node's name; with --count, the start of the units' names
     node: String,
     /// Make one token for so many units, as for a disk image
@@ -57,7 +57,7 @@ pub struct TokenArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct TokensArgs {
+pub(crate) struct TokensArgs {
     #[command(subcommand)]
     change: Option<TokenChange>,
 }
@@ -72,7 +72,7 @@ enum TokenChange {
 }
 
 #[derive(Debug, Args)]
-pub struct GrantsArgs {
+pub(crate) struct GrantsArgs {
     #[command(subcommand)]
     change: Option<GrantChange>,
 }

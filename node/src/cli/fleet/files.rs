@@ -15,7 +15,7 @@ use crate::cli::mesh::bytes;
 
 /// The arguments of `files`.
 #[derive(Debug, Args)]
-pub struct FilesArgs {
+pub(crate) struct FilesArgs {
     #[command(subcommand)]
     command: Option<FilesCommand>,
 }

@@ -22,7 +22,7 @@ use super::table::aligned;
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-pub enum FleetCommand {
+pub(super) enum FleetCommand {
     /// Show every node's version, configuration, certificate, clock and resources
     Status,
     /// List what is wrong anywhere in the mesh

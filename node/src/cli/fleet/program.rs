@@ -15,7 +15,7 @@ use crate::cli::ctl::{CtlArgs, get, whole};
 use crate::cli::release::read_program;
 
 #[derive(Debug, Args)]
-pub struct ProgramArgs {
+pub(crate) struct ProgramArgs {
     #[command(subcommand)]
     action: Option<Action>,
 }

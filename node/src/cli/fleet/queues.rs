@@ -12,7 +12,7 @@ use crate::cli::ctl::{CtlArgs, cell, delete, get};
 
 /// The arguments of `queues`.
 #[derive(Debug, Args)]
-pub struct QueuesArgs {
+pub(crate) struct QueuesArgs {
     #[command(subcommand)]
     command: Option<QueuesCommand>,
 }

@@ -14,7 +14,7 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The arguments of `shadows`.
 #[derive(Debug, Args)]
-pub struct ShadowsArgs {
+pub(crate) struct ShadowsArgs {
     #[command(subcommand)]
     command: Option<ShadowsCommand>,
 }
@@ -62,7 +62,7 @@ struct Shadow {
 
 /// The arguments of `jobs`.
 #[derive(Debug, Args)]
-pub struct JobsArgs {
+pub(crate) struct JobsArgs {
     #[command(subcommand)]
     command: Option<JobsCommand>,
 }

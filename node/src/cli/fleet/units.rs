@@ -19,7 +19,7 @@ const LEAVING_MAX: std::time::Duration = std::time::Duration::from_secs(120);
 const LOOKS_A_STEP: usize = 4;
 
 #[derive(Debug, Args)]
-pub struct UnitsArgs {
+pub(crate) struct UnitsArgs {
     #[command(subcommand)]
     change: Option<UnitsChange>,
 }
@@ -35,7 +35,7 @@ enum UnitsChange {
 }
 
 #[derive(Debug, Args)]
-pub struct RetireArgs {
+pub(crate) struct RetireArgs {
     /// The node's name
     node: String,
     /// Do not wait for its drain, and give up what it holds and what waits for it
@@ -44,7 +44,7 @@ pub struct RetireArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct CaArgs {
+pub(crate) struct CaArgs {
     #[command(subcommand)]
     change: Option<CaChange>,
 }

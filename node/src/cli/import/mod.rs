@@ -23,7 +23,7 @@ use self::report::Report;
 
 /// `verge import`
 #[derive(Debug, Subcommand)]
-pub enum ImportCommand {
+pub(super) enum ImportCommand {
     /// Print the configuration that corresponds to a mosquitto.conf
     Mosquitto {
         /// The file; the directories that it includes are read too
@@ -35,7 +35,7 @@ pub enum ImportCommand {
 ///
 /// # Errors
 /// A file cannot be read, a value is malformed, or a protection would be lost.
-pub fn run(ImportCommand::Mosquitto { file }: &ImportCommand) -> Result<(), Failure> {
+pub(super) fn run(ImportCommand::Mosquitto { file }: &ImportCommand) -> Result<(), Failure> {
     let lines = file::read(file).map_err(Failure::setup)?;
     let (config, mut report) = convert::convert(&lines).map_err(Failure::setup)?;
     referenced::check(&lines, &mut report);

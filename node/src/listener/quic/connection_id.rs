@@ -14,18 +14,18 @@ use quinn::{ConnectionId, ConnectionIdGenerator};
 use rand::RngExt;
 
 /// Length of our connection ids in bytes.
-pub const LENGTH: usize = 8;
+pub(crate) const LENGTH: usize = 8;
 
 /// Makes the ids of one node.
 #[derive(Debug, Clone, Copy)]
-pub struct NodeIds {
+pub(crate) struct NodeIds {
     node: u16,
 }
 
 impl NodeIds {
     /// For the node with this key, of which the lowest 16 bits are used.
     #[must_use]
-    pub fn new(key: u64) -> Self {
+    pub(crate) fn new(key: u64) -> Self {
         Self { node: (key & 0xffff) as u16 }
     }
 
@@ -36,12 +36,6 @@ impl NodeIds {
         id[1..3].copy_from_slice(&obscured.to_be_bytes());
         id
     }
-}
-
-/// The node that gave an id, by the lowest 16 bits of its key.
-#[must_use]
-pub fn node_of(id: &[u8; LENGTH]) -> u16 {
-    u16::from_be_bytes([id[1], id[2]]) ^ mask(id)
 }
 
 /// 16 bits of the random bytes, by FNV-1a.
@@ -70,6 +64,11 @@ impl ConnectionIdGenerator for NodeIds {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The node that gave an id, by the lowest 16 bits of its key.
+    fn node_of(id: &[u8; LENGTH]) -> u16 {
+        u16::from_be_bytes([id[1], id[2]]) ^ mask(id)
+    }
 
     #[test]
     fn an_id_tells_its_node_and_two_ids_look_unlike() {

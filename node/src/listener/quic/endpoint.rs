@@ -44,7 +44,7 @@ pub(super) const STREAM_WINDOW: u32 = 64 * 1024;
 pub(super) const SEND_WINDOW: u32 = 256 * 1024;
 
 /// Longest keep alive of a 5.0 client on QUIC.
-pub const KEEP_ALIVE_SECS_MAX: u16 = 1_200;
+pub(crate) const KEEP_ALIVE_SECS_MAX: u16 = 1_200;
 
 /// When a silent peer is given up whatever its keep alive: [`KEEP_ALIVE_SECS_MAX`] and half of it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -66,7 +66,7 @@ const SOCKET_BYTES: usize = 8 * 1024 * 1024;
 const SOCKET_BYTES_LEAST: usize = 4 * 1024 * 1024;
 
 /// A listener's socket, and what its endpoint will be made of.
-pub struct Door {
+pub(crate) struct Door {
     socket: UdpSocket,
     config: rustls::ServerConfig,
     keys: Option<(QuicKeys, NodeIds)>,
@@ -78,7 +78,11 @@ impl Door {
     ///
     /// # Errors
     /// The certificates cannot be used.
-    pub fn new(socket: UdpSocket, live: &Arc<Live>, shares: Shares) -> Result<Self, TlsError> {
+    pub(crate) fn new(
+        socket: UdpSocket,
+        live: &Arc<Live>,
+        shares: Shares,
+    ) -> Result<Self, TlsError> {
         let mut config = live.server_config()?;
         config.alpn_protocols = vec![ALPN.to_vec()];
         config.session_storage =
@@ -91,7 +95,7 @@ impl Door {
     }
 
     /// Gives the node's secrets; without, each start has its own.
-    pub fn set_keys(&mut self, keys: QuicKeys, node_key: u64) {
+    pub(crate) fn set_keys(&mut self, keys: QuicKeys, node_key: u64) {
         self.keys = Some((keys, NodeIds::new(node_key)));
     }
 

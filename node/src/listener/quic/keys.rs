@@ -23,7 +23,7 @@ const FILE: &str = "quic.key";
 const SECRET_BYTES: usize = 32;
 
 /// The secrets of a node.
-pub struct QuicKeys {
+pub(crate) struct QuicKeys {
     secret: [u8; SECRET_BYTES],
     node: String,
 }
@@ -31,7 +31,7 @@ pub struct QuicKeys {
 /// The file cannot be read or written: one line for the operator.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {source}: {hint}", path.display())]
-pub struct KeyError {
+pub(crate) struct KeyError {
     path: PathBuf,
     source: io::Error,
     hint: &'static str,
@@ -42,7 +42,7 @@ impl QuicKeys {
     ///
     /// # Errors
     /// The file is not ours to read or write, or holds something else.
-    pub fn open(data_dir: &Path, node: &str) -> Result<Self, KeyError> {
+    pub(crate) fn open(data_dir: &Path, node: &str) -> Result<Self, KeyError> {
         let path = data_dir.join(FILE);
         let failed = |hint| move |source| KeyError { path: data_dir.join(FILE), source, hint };
         let secret = match fs::read(&path) {
@@ -67,13 +67,13 @@ impl QuicKeys {
 
     /// The key of stateless resets.
     #[must_use]
-    pub fn reset(&self) -> hmac::Key {
+    pub(crate) fn reset(&self) -> hmac::Key {
         hmac::Key::new(hmac::HMAC_SHA256, &self.derived("stateless reset"))
     }
 
     /// The key of address validation tokens.
     #[must_use]
-    pub fn token(&self) -> hkdf::Prk {
+    pub(crate) fn token(&self) -> hkdf::Prk {
         hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&self.derived("address token"))
     }
 

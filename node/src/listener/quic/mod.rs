@@ -28,15 +28,15 @@
 //! | [`close`] | connection close codes |
 
 pub(super) mod accept;
-pub mod close;
-pub mod connection_id;
-pub mod endpoint;
+pub(crate) mod close;
+pub(crate) mod connection_id;
+pub(crate) mod endpoint;
 mod gather;
 mod kept;
-pub mod keys;
+pub(crate) mod keys;
 pub(crate) mod runtime;
-pub mod streams;
-pub mod tickets;
-pub mod transport;
+pub(crate) mod streams;
+pub(crate) mod tickets;
+pub(crate) mod transport;
 
-pub use self::transport::QuicTransport;
+pub(crate) use self::transport::QuicTransport;

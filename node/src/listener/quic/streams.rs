@@ -35,7 +35,7 @@ const UNI_STREAMS_RAISED: u32 = 64;
 const STOPS_AWAITED_MAX: u16 = 256;
 
 /// The streams of one connection. Empty, it costs the memory of what waits for a new one.
-pub struct Streams {
+pub(crate) struct Streams {
     accept: Accept,
     table: BTreeMap<StreamNo, Stream>,
     /// What was read of them and not taken.
@@ -49,7 +49,7 @@ pub struct Streams {
 }
 
 /// One stream.
-pub struct Stream {
+pub(crate) struct Stream {
     /// There until the client's half has ended, and for a publish stream the only half.
     recv: Option<RecvStream>,
     /// There unless it is a publish stream.
@@ -78,7 +78,7 @@ type Opened = (Option<SendStream>, RecvStream);
 
 /// What came of reading.
 #[derive(Debug)]
-pub enum Read {
+pub(crate) enum Read {
     /// This many bytes.
     Bytes(usize),
     /// The client's half ended.
@@ -91,7 +91,7 @@ pub enum Read {
 
 /// What came of writing.
 #[derive(Debug)]
-pub enum Written {
+pub(crate) enum Written {
     /// This many bytes were taken.
     Bytes(usize),
     /// The client wants no more of it, with this code; both halves were reset.
@@ -163,17 +163,17 @@ impl Streams {
 
     /// The first stream whose number is at least `from`.
     #[must_use]
-    pub fn next(&self, from: StreamNo) -> Option<StreamNo> {
+    pub(crate) fn next(&self, from: StreamNo) -> Option<StreamNo> {
         self.table.range(from..).next().map(|(no, _)| *no)
     }
 
     /// A stream.
-    pub fn get_mut(&mut self, no: StreamNo) -> Option<&mut Stream> {
+    pub(crate) fn get_mut(&mut self, no: StreamNo) -> Option<&mut Stream> {
         self.table.get_mut(&no)
     }
 
     /// Reads what is there of a stream.
-    pub fn poll_read(
+    pub(crate) fn poll_read(
         &mut self,
         no: StreamNo,
         cx: &mut Context<'_>,
@@ -188,7 +188,7 @@ impl Streams {
     }
 
     /// Writes what fits of an output to a stream.
-    pub fn poll_write(
+    pub(crate) fn poll_write(
         &mut self,
         no: StreamNo,
         cx: &mut Context<'_>,
@@ -208,7 +208,7 @@ impl Streams {
 
     /// The error with which the client has stopped a stream, whose halves are reset then. No write may ever tell it:
     /// none follows while what is in flight there is not acknowledged. Who stops without an error may still publish.
-    pub fn poll_stopped(&mut self, no: StreamNo, cx: &mut Context<'_>) -> Poll<u64> {
+    pub(crate) fn poll_stopped(&mut self, no: StreamNo, cx: &mut Context<'_>) -> Poll<u64> {
         let Some(stream) = self.table.get_mut(&no) else { return Poll::Pending };
         let Some(stop) = &mut stream.stop else { return Poll::Pending };
         let code = std::task::ready!(stop.as_mut().poll(cx)).ok().flatten();
@@ -219,7 +219,7 @@ impl Streams {
     }
 
     /// Says that nothing more is written to a stream, and forgets it; what was written still goes out.
-    pub fn finish(&mut self, no: StreamNo) {
+    pub(crate) fn finish(&mut self, no: StreamNo) {
         if let Some(Stream { send: Some(send), stop, .. }) = self.table.get_mut(&no) {
             // Fails only if it is finished or reset already.
             let _ = send.finish();
@@ -230,25 +230,25 @@ impl Streams {
 
     /// Bytes that are to be written to streams before their FIN.
     #[must_use]
-    pub fn last_bytes(&self) -> usize {
+    pub(crate) fn last_bytes(&self) -> usize {
         self.table.values().filter_map(|stream| stream.last.as_ref()).map(Pieces::len).sum()
     }
 
     /// Resets all with "Quota exceeded" (0x97), so that nothing is kept of them.
-    pub fn shed(&mut self) {
+    pub(crate) fn shed(&mut self) {
         while let Some(no) = self.next(StreamNo::CONTROL) {
             self.reset(no, ReasonCode::QuotaExceeded.byte());
         }
     }
 
     /// Forgets a stream.
-    pub fn remove(&mut self, no: StreamNo) {
+    pub(crate) fn remove(&mut self, no: StreamNo) {
         self.table.remove(&no);
         self.framing.forget(no);
     }
 
     /// Resets both halves of a stream.
-    pub fn reset(&mut self, no: StreamNo, code: u8) {
+    pub(crate) fn reset(&mut self, no: StreamNo, code: u8) {
         if let Some(stream) = self.table.get_mut(&no) {
             stream.reset(code.into());
         }
@@ -273,7 +273,7 @@ impl Stream {
 
     /// What it is for.
     #[must_use]
-    pub fn kind(&self) -> StreamKind {
+    pub(crate) fn kind(&self) -> StreamKind {
         if self.send.is_some() { StreamKind::Data } else { StreamKind::Publish }
     }
 
@@ -321,7 +321,7 @@ impl Stream {
     }
 
     /// How urgent what is written next is; the greater the sooner.
-    pub fn set_priority(&mut self, priority: i32) {
+    pub(crate) fn set_priority(&mut self, priority: i32) {
         if let Some(send) = self.send.as_ref().filter(|_| self.priority != priority) {
             // Fails only on a stream that is closed, which the write will tell.
             let _ = send.set_priority(priority);

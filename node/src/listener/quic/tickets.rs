@@ -15,11 +15,11 @@ use rustc_hash::FxHashMap;
 use rustls::server::StoresServerSessions;
 
 /// Most tickets: the clients of one node expected back within a day.
-pub const TICKETS_MAX: usize = 65_536;
+pub(crate) const TICKETS_MAX: usize = 65_536;
 
 /// Most bytes of tickets: 65,536 of about 500 bytes, which is one without a client certificate.
 /// With certificates (1 to 2 KB) it is some 20,000.
-pub const TICKET_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub(crate) const TICKET_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// What one ticket costs beside its value: its entry in the map, with what is free there, and in
 /// the order.
@@ -29,7 +29,7 @@ const TICKET_OVERHEAD: usize = 192;
 type Key = [u8; 32];
 
 /// The store. One lock: it is taken twice in a handshake, which costs a thousand times more.
-pub struct Tickets {
+pub(crate) struct Tickets {
     held: Mutex<Held>,
     count_max: usize,
     bytes_max: usize,
@@ -48,20 +48,14 @@ struct Held {
 impl Tickets {
     /// An empty store.
     #[must_use]
-    pub fn new(count_max: usize, bytes_max: usize) -> Self {
+    pub(crate) fn new(count_max: usize, bytes_max: usize) -> Self {
         Self { held: Mutex::default(), count_max, bytes_max }
     }
 
     /// Tickets that may be used.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.held.lock().values.len()
-    }
-
-    /// Whether there is none.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 }
 
@@ -153,7 +147,7 @@ mod tests {
         assert!(tickets.put(key(1), b"secret".to_vec()));
         assert_eq!(tickets.take(&key(1)), Some(b"secret".to_vec()));
         assert_eq!(tickets.take(&key(1)), None);
-        assert!(tickets.is_empty() && !format!("{tickets:?}").contains("secret"));
+        assert!(tickets.len() == 0 && !format!("{tickets:?}").contains("secret"));
     }
 
     #[test]

@@ -39,7 +39,7 @@ const MOVES_MAX: u8 = 10;
 const MOVES_WINDOW: Duration = Duration::from_secs(60);
 
 /// A client's connection.
-pub struct QuicTransport {
+pub(crate) struct QuicTransport {
     connection: Connection,
     send: SendStream,
     recv: RecvStream,
@@ -63,7 +63,7 @@ enum End {
 
 /// What became of the client's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moved {
+pub(crate) enum Moved {
     /// It is reached at another address now.
     To(SocketAddr),
     /// It changed too often.
@@ -73,7 +73,7 @@ pub enum Moved {
 impl QuicTransport {
     /// A connection whose control stream was opened.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         connection: Connection,
         send: SendStream,
         recv: RecvStream,
@@ -88,18 +88,18 @@ impl QuicTransport {
     }
 
     /// The connection's task is this one.
-    pub fn set_waker(&mut self, waker: &Waker) {
+    pub(crate) fn set_waker(&mut self, waker: &Waker) {
         self.waker.clone_from(waker);
     }
 
     /// A waker of the connection's task.
     #[must_use]
-    pub fn waker(&self) -> Waker {
+    pub(crate) fn waker(&self) -> Waker {
         self.waker.clone()
     }
 
     /// Wakes the connection's task.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.waker.wake_by_ref();
     }
 
@@ -109,12 +109,12 @@ impl QuicTransport {
     }
 
     /// The streams beside the control stream.
-    pub fn streams(&mut self) -> &mut Streams {
+    pub(crate) fn streams(&mut self) -> &mut Streams {
         &mut self.streams
     }
 
     /// The next stream the client opened.
-    pub fn poll_accept(
+    pub(crate) fn poll_accept(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(StreamNo, StreamKind), ConnectionError>> {
@@ -122,7 +122,7 @@ impl QuicTransport {
     }
 
     /// The client is served and uses this stream: it may have more of the kind.
-    pub fn raise_limits(&mut self, no: StreamNo) {
+    pub(crate) fn raise_limits(&mut self, no: StreamNo) {
         if let Some(kind) = self.streams.get_mut(no).map(|stream| stream.kind()) {
             self.streams.raise(&self.connection, kind);
         }
@@ -134,7 +134,7 @@ impl QuicTransport {
     }
 
     /// Reads what is there of the control stream.
-    pub fn poll_read(
+    pub(crate) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
@@ -149,12 +149,16 @@ impl QuicTransport {
     }
 
     /// Writes what fits into the control stream.
-    pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    pub(crate) fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         AsyncWrite::poll_write(Pin::new(&mut self.send), cx, bytes)
     }
 
     /// The same of an output in pieces.
-    pub fn poll_write_out(
+    pub(crate) fn poll_write_out(
         &mut self,
         cx: &mut Context<'_>,
         out: &Unwritten<'_>,
@@ -163,7 +167,7 @@ impl QuicTransport {
     }
 
     /// Ends the connection in order.
-    pub fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match &mut self.end {
                 End::Open => {
@@ -190,13 +194,13 @@ impl QuicTransport {
     }
 
     /// Says whether the node's memory is short, before a write.
-    pub fn set_memory_short(&mut self, is_short: bool) {
+    pub(crate) fn set_memory_short(&mut self, is_short: bool) {
         self.streams.kept.set_narrow(&self.connection, is_short);
     }
 
     /// What it keeps, and quinn for it.
     #[must_use]
-    pub fn held(&self) -> Held {
+    pub(crate) fn held(&self) -> Held {
         let Streams { framing, kept, .. } = &self.streams;
         let begun = framing.begun_bytes();
         let unread = framing.bytes() - begun + kept.unread(&self.connection);
@@ -204,19 +208,19 @@ impl QuicTransport {
     }
 
     /// Ends the connection at once, for want of memory.
-    pub fn give_up(&self) {
+    pub(crate) fn give_up(&self) {
         let why = CloseCause::MemoryFull.to_string();
         self.connection.close(CloseCode::Overloaded.varint(), why.as_bytes());
     }
 
     /// Datagrams that came from the client.
     #[must_use]
-    pub fn heard(&self) -> u64 {
+    pub(crate) fn heard(&self) -> u64 {
         self.connection.stats().udp_rx.datagrams
     }
 
     /// Whether the client moved since this was asked last.
-    pub fn moved(&mut self, now: Millis) -> Option<Moved> {
+    pub(crate) fn moved(&mut self, now: Millis) -> Option<Moved> {
         let peer = canonical(self.connection.remote_address());
         if peer == self.peer {
             return None;

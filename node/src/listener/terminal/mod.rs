@@ -130,7 +130,7 @@ impl Terminals {
             let attempt = Attempt { allow_anonymous: false, ..attempt };
             let context = Context::default();
             admission =
-                doorman.access.admit_in(&context, attempt, Some(connect)).await.unwrap_or_default();
+                doorman.access.admit(&context, attempt, Some(connect)).await.unwrap_or_default();
         }
         // Its topics have the name that it claims, so that must be the name that was proven.
         let is_another = matches!(&admission.principal, Some(Ok(name)) if **name != *identity);

@@ -51,7 +51,7 @@ thread_local! {
 type Traffic<'a> = WriteTraffic<'a, ServerConnectionData>;
 
 /// A TLS server's end of a stream.
-pub struct TlsStream<S> {
+pub(crate) struct TlsStream<S> {
     stream: S,
     session: UnbufferedServerConnection,
     /// What was read and is not finished with: the start of a record, or of a handshake message.

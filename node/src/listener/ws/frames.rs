@@ -24,7 +24,7 @@ const CONTROL_BYTES_MAX: u64 = 125;
 
 /// What a client must not send. The connection ends with the close code of the standard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Violation {
+pub(crate) enum Violation {
     /// A text frame [MQTT-6.0.0-1].
     #[error("a text frame, where MQTT is in binary frames only")]
     Text,
@@ -42,7 +42,7 @@ pub enum Violation {
 impl Violation {
     /// Its name in metrics.
     #[must_use]
-    pub fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Text => "websocket_text_frame",
             Self::Unmasked => "websocket_unmasked_frame",

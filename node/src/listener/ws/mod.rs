@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 
-pub use self::frames::Violation;
+pub(crate) use self::frames::Violation;
 use self::frames::{Frames, Owed};
 use super::transport::PIECES_MAX;
 
@@ -37,7 +37,7 @@ const HEADER_BYTES_MAX: usize = 10;
 
 /// The bytes of a WebSocket connection.
 #[derive(Debug)]
-pub struct Ws<S> {
+pub(crate) struct Ws<S> {
     stream: S,
     frames: Frames,
     /// An answer to a ping or to a Close that is still to be written.

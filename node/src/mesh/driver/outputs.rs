@@ -72,7 +72,7 @@ impl Driver {
                 return true;
             }
             HubOutput::OutboxAppended { stream, seq } => {
-                self.uplink.handle_appended_to(stream, seq, now);
+                self.uplink.handle_appended(stream, seq, now);
                 return true;
             }
             HubOutput::Admin { from, bytes } => {

@@ -107,25 +107,9 @@ impl DemoArgs {
         self.trace.as_ref().map_or(format!("{TRACES}/{TRACE}"), |path| path.display().to_string())
     }
 
-    /// The trace file, in a checkout.
-    ///
-    /// # Errors
-    /// None was named and the default one is not here.
-    pub fn trace_path(&self) -> Result<PathBuf, String> {
-        self.trace.clone().map_or_else(|| shipped(TRACE, "--trace"), Ok)
-    }
-
-    /// The list of roadside units.
-    ///
-    /// # Errors
-    /// None was named and the default one is not here.
-    pub fn rsus_path(&self) -> Result<PathBuf, String> {
-        self.rsus.clone().map_or_else(|| shipped(RSUS, "--rsus"), Ok)
-    }
-
     /// The last millisecond of the trace to replay.
     #[must_use]
-    pub fn until_ms(&self) -> u32 {
+    pub(crate) fn until_ms(&self) -> u32 {
         self.seconds.map_or(u32::MAX, |seconds| seconds.saturating_mul(1000).saturating_sub(1))
     }
 
@@ -134,20 +118,6 @@ impl DemoArgs {
     pub fn drain(&self) -> Duration {
         Duration::from_secs(self.drain)
     }
-}
-
-/// A file of the checkout, looked for in the working directory and beside the program.
-fn shipped(name: &str, option: &str) -> Result<PathBuf, String> {
-    let program = std::env::current_exe().ok();
-    let beside = program.iter().flat_map(|path| path.ancestors().skip(1));
-    let mut folders = std::iter::once(Path::new(".")).chain(beside);
-    let found = folders.find_map(|folder| {
-        let path = folder.join(TRACES).join(name);
-        path.is_file().then_some(path)
-    });
-    found.ok_or_else(|| {
-        format!("{TRACES}/{name} is not here; run from the checkout, or name a file with {option}")
-    })
 }
 
 fn parse_speed(text: &str) -> Result<f64, String> {
@@ -175,7 +145,7 @@ mod tests {
         assert_eq!((args.speed, args.seed, args.until_ms()), (5.0, 1, u32::MAX));
         let args = Command::parse_from(["demo", "--seconds", "60", "--trace", "x"]).demo;
         assert_eq!(args.until_ms(), 59_999);
-        assert_eq!(args.trace_path(), Ok("x".into()));
+        assert_eq!(args.trace, Some("x".into()));
     }
 
     #[test]
@@ -183,11 +153,5 @@ mod tests {
         for speed in ["0", "-1", "NaN", "fast", "1000"] {
             assert!(Command::try_parse_from(["demo", "--speed", speed]).is_err(), "{speed}");
         }
-    }
-
-    #[test]
-    fn a_file_that_is_not_shipped_is_named_with_the_option_that_helps() {
-        let error = shipped("no-such-file", "--trace").unwrap_err();
-        assert!(error.contains("no-such-file") && error.contains("--trace"), "{error}");
     }
 }

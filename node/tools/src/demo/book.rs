@@ -53,7 +53,7 @@ pub struct Book {
 
 impl Book {
     /// The vehicle publishes its next position report: its number, unless there are too many.
-    pub fn cam_sent(&mut self) -> Option<u64> {
+    pub(crate) fn cam_sent(&mut self) -> Option<u64> {
         if self.cams.len() == CAMS_MAX {
             return None;
         }
@@ -62,7 +62,7 @@ impl Book {
     }
 
     /// A roadside unit acknowledged a report.
-    pub fn cam_acked(&mut self, number: u64, site: usize) {
+    pub(crate) fn cam_acked(&mut self, number: u64, site: usize) {
         let Some(cam) = self.cams.get_mut(number as usize) else { return };
         if cam.acked_by.is_none() {
             cam.acked_by = Some(index(site));
@@ -72,12 +72,12 @@ impl Book {
     }
 
     /// A roadside unit did not accept a report; nothing is owed.
-    pub fn cam_refused(&mut self, _number: u64) {
+    pub(crate) fn cam_refused(&mut self, _number: u64) {
         self.cams_refused += 1;
     }
 
     /// A report came to the application of a roadside unit.
-    pub fn cam_arrived(&mut self, number: u64, site: usize) {
+    pub(crate) fn cam_arrived(&mut self, number: u64, site: usize) {
         let site = index(site);
         let Some(cam) = self.cams.get_mut(number as usize) else {
             self.cams_invented += 1;
@@ -98,18 +98,18 @@ impl Book {
     }
 
     /// The operator sends the vehicle its next command: its number.
-    pub fn command_sent(&mut self) -> u64 {
+    pub(crate) fn command_sent(&mut self) -> u64 {
         self.commands_sent += 1;
         self.commands_sent - 1
     }
 
     /// A command came.
-    pub fn command_arrived(&mut self, number: u64) {
+    pub(crate) fn command_arrived(&mut self, number: u64) {
         self.commands.note(number);
     }
 
     /// A warning of a roadside unit's application came.
-    pub fn denm_arrived(&mut self, number: u64, site: usize) {
+    pub(crate) fn denm_arrived(&mut self, number: u64, site: usize) {
         self.denms.entry(index(site)).or_default().note(number);
     }
 
@@ -128,7 +128,7 @@ impl Book {
 
     /// Whether this sender's greeting has come.
     #[must_use]
-    pub fn is_greeted(&self, by: Greeter) -> bool {
+    pub(crate) fn is_greeted(&self, by: Greeter) -> bool {
         match by {
             Greeter::Operator => self.greeted_by_operator,
             Greeter::Application(site) => self.greeted_by.contains(&index(site)),
@@ -137,36 +137,36 @@ impl Book {
 
     /// Whether everybody's greeting has come.
     #[must_use]
-    pub fn is_greeted_by_all(&self, sites: usize) -> bool {
+    pub(crate) fn is_greeted_by_all(&self, sites: usize) -> bool {
         self.greeted_by_operator && self.greeted_by.len() == sites
     }
 
     /// Commands sent and not received.
     #[must_use]
-    pub fn commands_owed(&self) -> u64 {
+    pub(crate) fn commands_owed(&self) -> u64 {
         self.commands_sent.saturating_sub(self.commands.distinct())
     }
 
     /// Commands sent and not received, by number.
-    pub fn commands_missing(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn commands_missing(&self) -> impl Iterator<Item = u64> {
         self.commands.missing(self.commands_sent)
     }
 
     /// The first command that came again.
     #[must_use]
-    pub fn command_doubled(&self) -> Option<u64> {
+    pub(crate) fn command_doubled(&self) -> Option<u64> {
         self.commands.doubled()
     }
 
     /// Warnings of a roadside unit that did not come, by number, of `sent` it has sent.
-    pub fn denms_missing(&self, site: usize, sent: u64) -> Vec<u64> {
+    pub(crate) fn denms_missing(&self, site: usize, sent: u64) -> Vec<u64> {
         let nothing = Sequence::default();
         self.denms.get(&index(site)).unwrap_or(&nothing).missing(sent).collect()
     }
 
     /// Reports acknowledged and not at their application, or not acknowledged.
     #[must_use]
-    pub fn cams_owed(&self) -> u64 {
+    pub(crate) fn cams_owed(&self) -> u64 {
         let open = self.cams.len() as u64 - self.cams_acked - self.cams_refused;
         self.cams_owed + open
     }
@@ -174,7 +174,7 @@ impl Book {
     /// Warnings sent and not received. `sent` tells how many a unit's application has sent to this
     /// vehicle's area.
     #[must_use]
-    pub fn denms_owed(&self, sent: impl Fn(usize) -> u64, sites: usize) -> u64 {
+    pub(crate) fn denms_owed(&self, sent: impl Fn(usize) -> u64, sites: usize) -> u64 {
         let owed = |site: usize| {
             let received = self.denms.get(&index(site)).map_or(0, Sequence::distinct);
             sent(site).saturating_sub(received)
@@ -184,20 +184,20 @@ impl Book {
 
     /// Reports that roadside unit acknowledged.
     #[must_use]
-    pub fn cams_acked_by(&self, site: usize) -> u64 {
+    pub(crate) fn cams_acked_by(&self, site: usize) -> u64 {
         let site = Some(index(site));
         self.cams.iter().filter(|cam| cam.acked_by == site).count() as u64
     }
 
     /// What became of the operator's commands.
     #[must_use]
-    pub fn command_flow(&self) -> Flow {
+    pub(crate) fn command_flow(&self) -> Flow {
         self.commands.flow(self.commands_sent)
     }
 
     /// What became of the position reports a roadside unit has acknowledged.
     #[must_use]
-    pub fn cam_flow(&self) -> Flow {
+    pub(crate) fn cam_flow(&self) -> Flow {
         let arrivals: u64 = self.cams.iter().map(|cam| u64::from(cam.arrivals)).sum();
         let seen = self.cams.iter().filter(|cam| !cam.seen_at.is_empty()).count() as u64;
         Flow {
@@ -212,7 +212,7 @@ impl Book {
 
     /// What became of the warnings for this vehicle's area.
     #[must_use]
-    pub fn denm_flow(&self, sent: impl Fn(usize) -> u64, sites: usize) -> Flow {
+    pub(crate) fn denm_flow(&self, sent: impl Fn(usize) -> u64, sites: usize) -> Flow {
         let mut flow = Flow::default();
         let nothing = Sequence::default();
         for site in 0..sites {
@@ -220,12 +220,6 @@ impl Book {
             flow.add(received.flow(sent(site)));
         }
         flow
-    }
-
-    /// Position reports that were refused.
-    #[must_use]
-    pub fn cams_refused(&self) -> u64 {
-        self.cams_refused
     }
 }
 
@@ -281,7 +275,7 @@ mod tests {
         let mut book = Book::default();
         let number = book.cam_sent().unwrap();
         book.cam_refused(number);
-        assert_eq!((book.cams_owed(), book.cams_refused()), (0, 1));
+        assert_eq!((book.cams_owed(), book.cams_refused), (0, 1));
     }
 
     #[test]

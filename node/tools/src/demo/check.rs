@@ -88,7 +88,7 @@ pub struct NodeFacts {
 impl NodeFacts {
     /// What is wrong with them, in words.
     #[must_use]
-    pub fn complaints(&self) -> Vec<String> {
+    pub(crate) fn complaints(&self) -> Vec<String> {
         let (node, rows) = (&self.node, &self.rows);
         let mut complaints = Vec::new();
         if self.balance != 0 {

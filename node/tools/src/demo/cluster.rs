@@ -247,7 +247,7 @@ impl Cluster {
     }
 
     /// The name and last words of a node that ended without being asked to.
-    pub fn casualty(&mut self) -> Option<String> {
+    pub(crate) fn casualty(&mut self) -> Option<String> {
         self.nodes_mut().find_map(Process::death)
     }
 
@@ -274,7 +274,7 @@ impl Cluster {
 
     /// What the cloud tier has used.
     #[must_use]
-    pub fn cloud_usage(&self) -> Usage {
+    pub(crate) fn cloud_usage(&self) -> Usage {
         self.cloud.usage()
     }
 

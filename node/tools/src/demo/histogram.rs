@@ -40,7 +40,7 @@ impl Histogram {
     /// The duration that this fraction of all do not exceed, rounded up to its bucket's end but not
     /// beyond the longest; none if nothing was counted.
     #[must_use]
-    pub fn quantile(&self, fraction: f64) -> Option<Duration> {
+    pub(crate) fn quantile(&self, fraction: f64) -> Option<Duration> {
         Some(Duration::from_micros(self.counts.value_at_quantile(fraction)).min(self.longest()?))
     }
 

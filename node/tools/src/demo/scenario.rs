@@ -142,7 +142,7 @@ impl Scenario {
 
     /// The row of a track at a time since the start of the traffic: the last that has begun.
     #[must_use]
-    pub fn row_at(&self, track: usize, since: Duration) -> usize {
+    pub(crate) fn row_at(&self, track: usize, since: Duration) -> usize {
         let at_ms = since.as_secs_f64() * self.speed * 1000.0;
         let rows = &self.trace.tracks[track].rows;
         rows.partition_point(|row| f64::from(row.at_ms) <= at_ms).saturating_sub(1)
@@ -175,19 +175,19 @@ impl Scenario {
 
 /// The topic of a vehicle's position.
 #[must_use]
-pub fn cam_topic(vehicle: &str, position: LatLon) -> String {
+pub(crate) fn cam_topic(vehicle: &str, position: LatLon) -> String {
     format!("{TOPIC_ROOT}/cam/{vehicle}/{}", position.quadkey_levels(CAM_TILE_DEPTH))
 }
 
 /// The topic of a warning.
 #[must_use]
-pub fn denm_topic(source: &str, position: LatLon) -> String {
+pub(crate) fn denm_topic(source: &str, position: LatLon) -> String {
     format!("{TOPIC_ROOT}/denm/{source}/{}", position.quadkey_levels(CAM_TILE_DEPTH))
 }
 
 /// The filter for warnings of an area.
 #[must_use]
-pub fn denm_filter(area: &str) -> String {
+pub(crate) fn denm_filter(area: &str) -> String {
     format!("{TOPIC_ROOT}/denm/+/{area}/#")
 }
 

@@ -204,7 +204,7 @@ impl World {
     }
 
     /// The next number of a warning of a roadside unit to an area.
-    pub fn denm_sent(&self, site: usize, area: &str) -> u64 {
+    pub(crate) fn denm_sent(&self, site: usize, area: &str) -> u64 {
         let mut denms = self.denms.lock();
         let sent = denms.entry((site, area.to_owned())).or_insert(0);
         *sent += 1;
@@ -218,19 +218,19 @@ impl World {
 
     /// All times noted.
     #[must_use]
-    pub fn latencies(&self) -> Latencies {
+    pub(crate) fn latencies(&self) -> Latencies {
         self.latencies.lock().clone()
     }
 
     /// Microseconds since the run began.
     #[must_use]
-    pub fn now_us(&self) -> u64 {
+    pub(crate) fn now_us(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
     /// The time since a moment that [`now_us`](Self::now_us) gave.
     #[must_use]
-    pub fn since_us(&self, sent_us: u64) -> Duration {
+    pub(crate) fn since_us(&self, sent_us: u64) -> Duration {
         Duration::from_micros(self.now_us().saturating_sub(sent_us))
     }
 
@@ -247,7 +247,7 @@ impl World {
 
     /// Whether all of them are.
     #[must_use]
-    pub fn are_all_up(&self) -> bool {
+    pub(crate) fn are_all_up(&self) -> bool {
         self.sites_up.iter().all(|up| up.load(Ordering::Relaxed))
     }
 
@@ -348,7 +348,7 @@ impl World {
 
     /// Position reports a roadside unit acknowledged.
     #[must_use]
-    pub fn cams_acked_by(&self, site: usize) -> u64 {
+    pub(crate) fn cams_acked_by(&self, site: usize) -> u64 {
         self.books.iter().map(|book| book.lock().cams_acked_by(site)).sum()
     }
 

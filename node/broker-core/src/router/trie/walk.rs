@@ -38,7 +38,7 @@ impl<V> LevelTrie<V> {
     /// breaks or `steps_max` nodes were looked at; with `after`, of those that come behind that path. The
     /// order is the trie's own, and stays while topics come and change. A topic that comes may be left
     /// out by who is past its place; if `after` is gone, some come again.
-    pub fn topics_matching<'t>(
+    pub(crate) fn topics_matching<'t>(
         &'t self,
         pattern: &str,
         after: Option<&str>,

@@ -294,7 +294,7 @@ impl Shard {
             if !Size::of(queue).with(entry).exceeds(limits) {
                 return true;
             }
-            if !queue.may_displace_within(limits, class, bytes) {
+            if !queue.may_displace(limits, class, bytes) {
                 break;
             }
             match queue.take_oldest(class, AT_HAND) {

@@ -83,15 +83,7 @@ impl Outbound {
         was_away
     }
 
-    /// Takes an entry that only the store has: a row of an earlier incarnation.
-    pub fn push_away(&mut self, class: Class, order: OrderKey, bytes: usize, share: bool) {
-        self.queued += 1;
-        self.bytes += bytes;
-        self.behind = true;
-        self.lane(class, order.lane).push_away(order.seq, bytes, share);
-    }
-
-    /// The same for many, in a few nanoseconds each: a client may come back to a hundred thousand.
+    /// Takes entries that only the store has, in a few nanoseconds each: a client may come back to a hundred thousand.
     pub fn extend_away(&mut self, mut places: impl Iterator<Item = Waiting>) {
         let mut next = places.next();
         while let Some(first) = next {

@@ -48,23 +48,9 @@ impl Outbound {
         self.len() >= messages_max || self.bytes >= bytes_max
     }
 
-    /// Whether there is a little room again: a sixteenth of the bounds, or one message if that is
-    /// less.
-    #[must_use]
-    pub fn is_below_full(&self) -> bool {
-        let OutboundLimits { messages_max, bytes_max } = self.limits;
-        is_below((self.len(), self.bytes), (messages_max, bytes_max))
-    }
-
     /// Whether a message of this class and size has room once others no more important are gone.
     #[must_use]
-    pub fn may_displace(&self, class: Class, bytes: usize) -> bool {
-        self.may_displace_within(self.limits, class, bytes)
-    }
-
-    /// The same under other limits.
-    #[must_use]
-    pub fn may_displace_within(&self, limits: OutboundLimits, class: Class, bytes: usize) -> bool {
+    pub fn may_displace(&self, limits: OutboundLimits, class: Class, bytes: usize) -> bool {
         let OutboundLimits { messages_max, bytes_max } = limits;
         let less = self.lanes.iter().filter(|lane| lane.class >= class);
         let (count, size) =

@@ -43,9 +43,9 @@ fn taken(outbound: &mut Outbound, class: Class) -> Vec<(u8, u64)> {
 #[test]
 fn the_oldest_of_the_least_important_goes_first() {
     let mut outbound = filled();
-    assert!(outbound.is_full() && !outbound.is_below_full());
+    assert!(outbound.is_full());
     assert_eq!(taken(&mut outbound, Class::Bulk), [(0, 9), (1, 1), (1, 4)]);
-    assert!(!outbound.is_full() && outbound.is_below_full());
+    assert!(!outbound.is_full());
     assert_eq!(taken(&mut outbound, Class::Control), [(1, 3), (1, 5)]);
     assert_eq!(taken(&mut outbound, Class::Safety), [(1, 2)]);
     assert!(outbound.is_empty());
@@ -60,10 +60,10 @@ fn what_is_in_flight_makes_no_room() {
         let Some(Step::Publish(id)) = outbound.next_step() else { panic!("all may be sent") };
         ids.push(id);
     }
-    assert!(!outbound.may_displace(Class::Safety, 1));
+    assert!(!outbound.may_displace(outbound.limits, Class::Safety, 1));
     assert!(matches!(outbound.take_oldest(Class::Safety, 1), Oldest::None));
     outbound.handle_puback(ids[0]).unwrap();
-    assert!(outbound.may_displace(Class::Bulk, 65), "there is room without");
+    assert!(outbound.may_displace(outbound.limits, Class::Bulk, 65), "there is room without");
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn nothing_goes_for_what_finds_no_room_after_all() {
         (Class::Safety, 10 * 65, true),
         (Class::Safety, 10 * 65 + 1, false),
     ] {
-        assert_eq!(outbound.may_displace(class, bytes), may, "{class} {bytes}");
+        assert_eq!(outbound.may_displace(outbound.limits, class, bytes), may, "{class} {bytes}");
     }
 }
 

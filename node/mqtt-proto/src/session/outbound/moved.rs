@@ -81,14 +81,8 @@ impl Outbound {
         self.inflight.insert(id, Inflight { entry, state, sent: true, dup: true, aside: false });
     }
 
-    /// Notes that the client has a message that is in flight under this id, and that its present
-    /// connection was not told of: PUBREL is due for it, and no PUBLISH. `None` if there is no such.
-    pub fn release_unsent(&mut self, id: PacketId, message: MessageId) -> Option<&Entry> {
-        self.inflight.get(id).filter(|inflight| !inflight.sent)?;
-        self.release_received(id, message)
-    }
-
-    /// The same, also if the PUBLISH has been sent again: that connection may be dead, and the next must not get it.
+    /// Notes that the client has the message that is in flight under this id: PUBREL is due for it, and no PUBLISH,
+    /// even if that has been sent again on a connection that may be dead. `None` if there is no such message.
     pub fn release_received(&mut self, id: PacketId, message: MessageId) -> Option<&Entry> {
         let inflight = self.inflight.get_mut(id)?;
         if inflight.state != InflightState::Published || inflight.entry.name() != message {

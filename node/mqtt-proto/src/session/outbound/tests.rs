@@ -125,10 +125,10 @@ fn what_a_later_log_may_know_to_be_received_waits_for_it() {
     let message = sent.message.id;
     outbound.push_inflight(id(3), sent, InflightState::Published);
     assert_eq!((outbound.next_step(), outbound.may_send()), (None, false));
-    assert!(outbound.release_unsent(id(4), message).is_none());
-    assert!(outbound.release_unsent(id(3), message).is_some());
+    assert!(outbound.release_received(id(4), message).is_none());
+    assert!(outbound.release_received(id(3), message).is_some());
     assert_eq!(outbound.next_step(), Some(Step::ReleaseAgain(id(3))));
-    assert!(outbound.release_unsent(id(3), message).is_none());
+    assert!(outbound.release_received(id(3), message).is_none());
 }
 
 #[test]
@@ -139,7 +139,6 @@ fn a_message_that_was_published_again_is_only_released_on_the_next_connection() 
     let message = sent.message.id;
     outbound.push_inflight(id(3), sent, InflightState::Published);
     assert!(outbound.next_step().is_some());
-    assert!(outbound.release_unsent(id(3), message).is_none());
     assert!(outbound.release_received(id(3), message).is_some());
     outbound.disconnected();
     outbound.connected(10);

@@ -92,7 +92,7 @@ impl Unaccepted {
     }
 
     /// Publishes again what was refused.
-    pub fn publish_again(&mut self, connection: &mut Connection<'_>) {
+    pub(crate) fn publish_again(&mut self, connection: &mut Connection<'_>) {
         for publication in std::mem::take(&mut self.refused) {
             self.publish(connection, publication);
         }

@@ -46,7 +46,7 @@ pub(crate) async fn send(
 ///
 /// # Errors
 /// As [`get`], or the body is not the JSON that was wanted.
-pub async fn get_json<T: DeserializeOwned>(
+pub(crate) async fn get_json<T: DeserializeOwned>(
     address: SocketAddr,
     path: &str,
     within: Duration,

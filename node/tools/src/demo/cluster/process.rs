@@ -127,7 +127,7 @@ impl Process {
     }
 
     /// Asks the node to end.
-    pub async fn ask_to_end(&mut self) {
+    pub(crate) async fn ask_to_end(&mut self) {
         self.past = self.usage();
         // A node that was not asked does not end in time.
         self.signal("TERM").await;

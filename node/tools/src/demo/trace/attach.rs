@@ -59,7 +59,7 @@ pub fn nearest(position: LatLon, sites: &[LatLon]) -> (usize, f64) {
 
 /// The indices of all sites, nearest first.
 #[must_use]
-pub fn by_distance(position: LatLon, sites: &[Site]) -> Vec<usize> {
+pub(crate) fn by_distance(position: LatLon, sites: &[Site]) -> Vec<usize> {
     let mut indices: Vec<usize> = (0..sites.len()).collect();
     indices.sort_by(|&a, &b| {
         let distance = |site: usize| position.distance_m(sites[site].position);

@@ -268,7 +268,7 @@ impl Shard {
         let Some(subscriber) = self.subscriber(no, to, filter, subscription) else { return };
         let selection =
             self.sessions.get(&no).and_then(|session| session.selection(filter).cloned());
-        if let Some(route) = self.shared.router.retag_selecting(filter, from, subscriber, selection)
+        if let Some(route) = self.shared.router.retag(filter, from, subscriber, selection)
             && self.config.mesh
         {
             self.turn.outputs.push_back(Output::Hub(HubMail::AddRoute(route)));
