@@ -49,7 +49,6 @@ pub enum LinkEvent {
     Frame {
         /// The sender.
         peer: NodeKey,
-        /// The lane.
         lane: Lane,
         /// The frame.
         bytes: Bytes,

@@ -42,7 +42,6 @@ pub struct IdentityFiles {
 /// A node's certificate that was checked: it is of the node's own id, of the mesh's authority,
 /// and of its key. Outside its validity it gives no links.
 pub struct MeshIdentity {
-    /// The node.
     pub node_id: NodeId,
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) key: PrivateKeyDer<'static>,
@@ -62,7 +61,6 @@ pub enum IdentityError {
          or set mesh.dev=true for a mesh on loopback"
     )]
     Absent {
-        /// The node.
         node: NodeId,
         /// Which file.
         source: PemError,
@@ -70,7 +68,6 @@ pub enum IdentityError {
     /// A file is there and cannot be used.
     #[error("mesh certificate of node '{node}': {source}")]
     Unusable {
-        /// The node.
         node: NodeId,
         /// Which file and why.
         source: PemError,
@@ -81,7 +78,6 @@ pub enum IdentityError {
          '{subject}' or make a certificate with `verge pki issue node {node}`"
     )]
     Subject {
-        /// The node.
         node: NodeId,
         /// The node that the certificate names.
         subject: NodeId,
@@ -91,7 +87,6 @@ pub enum IdentityError {
         "mesh certificate of node '{node}': {source}; make one with `verge pki issue node {node}`"
     )]
     NotANode {
-        /// The node.
         node: NodeId,
         /// What it lacks.
         source: PeerCertError,
@@ -99,7 +94,6 @@ pub enum IdentityError {
     /// The authority, the validity or the revocation list speaks against the certificate.
     #[error("mesh certificate of node '{node}' is refused: {detail}")]
     Refused {
-        /// The node.
         node: NodeId,
         /// Why, and what to do.
         detail: String,

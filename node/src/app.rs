@@ -106,7 +106,6 @@ pub(crate) enum StartError {
     /// The mesh certificate.
     #[error(transparent)]
     Identity(#[from] IdentitySetupError),
-    /// The mesh.
     #[error(transparent)]
     Mesh(#[from] MeshError),
     /// The file of users.
@@ -121,7 +120,6 @@ pub(crate) enum StartError {
     /// A topic rule.
     #[error("topics: {0}")]
     Rules(#[from] RuleError),
-    /// A thread.
     #[error("a thread did not start: {0}")]
     Thread(#[from] io::Error),
 }

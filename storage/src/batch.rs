@@ -55,14 +55,12 @@ pub enum Op {
     },
     /// Appends a row to a log; the store gives its sequence.
     Append {
-        /// The log.
         log: LogKey,
         /// The row's value.
         value: Bytes,
     },
     /// Removes the rows of a log up to and including `upto`.
     Trim {
-        /// The log.
         log: LogKey,
         /// The last sequence to go; beyond the log's end means all.
         upto: u64,

@@ -28,7 +28,6 @@ const MILLIS_PER_START: u64 = 60_000;
 /// Whose store this is, and which life of its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The node.
     pub node_id: NodeId,
     /// Drawn at random when the directory was made: peers see that a node lost its disk, and that
     /// its logs begin at 1 again.

@@ -26,17 +26,9 @@ const TRIM_BY_ROW_MAX: u64 = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum LogKey {
     /// What a peer must still take, of one class.
-    Forward {
-        /// The peer.
-        peer: NodeKey,
-        /// The class.
-        class: Class,
-    },
+    Forward { peer: NodeKey, class: Class },
     /// What the cloud tier must still take, of one uplink stream.
-    Outbox {
-        /// The stream.
-        stream: u16,
-    },
+    Outbox { stream: u16 },
 }
 
 impl LogKey {

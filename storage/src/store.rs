@@ -129,9 +129,7 @@ pub struct ScanPage {
 /// How much a family holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FamilySize {
-    /// The family.
     pub family: Family,
-    /// Its rows.
     pub rows: u64,
     /// Its bytes, as stored.
     pub bytes: u64,

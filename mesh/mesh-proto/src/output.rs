@@ -113,7 +113,6 @@ pub struct LateRoutes {
 pub enum Output {
     /// Write `frame` as the link's greeting: the first thing on it, before any lane.
     Hello {
-        /// The peer.
         peer: NodeKey,
         /// Which link.
         kind: LinkKind,
@@ -123,16 +122,13 @@ pub enum Output {
     /// Write `frame` to a lane of an established link. A driver that cannot keep it closes the
     /// link: frames of a lane are never skipped.
     Send {
-        /// The peer.
         peer: NodeKey,
-        /// The lane.
         lane: Lane,
         /// For the peer's `handle_frame`.
         frame: Bytes,
     },
     /// Send a datagram on the fast link; it may be lost.
     Datagram {
-        /// The peer.
         peer: NodeKey,
         /// For the peer's `handle_datagram`.
         bytes: Bytes,
@@ -140,7 +136,6 @@ pub enum Output {
     /// A link that leads by way of another node came to stand, or is gone. For those that lead
     /// straight to the peer the driver says so.
     Relayed {
-        /// The peer.
         peer: NodeKey,
         /// Which link.
         kind: LinkKind,
@@ -160,7 +155,6 @@ pub enum Output {
     /// Close the peer's links: it broke the protocol. Its links are refused for
     /// [`QUARANTINE`](crate::QUARANTINE).
     Close {
-        /// The peer.
         peer: NodeKey,
         /// For the log and the peer.
         reason: String,
@@ -210,14 +204,12 @@ pub enum Output {
     MemberUp(NodeInfo),
     /// A node says how it serves.
     Service {
-        /// The node.
         node: NodeKey,
         /// What it says.
         service: Service,
     },
     /// An operator said of a node that it will not come back: its logs are not waited for.
     Forgotten {
-        /// The node.
         node: NodeKey,
         /// Messages this node kept for it, which nobody gets now.
         messages: u64,
@@ -248,7 +240,6 @@ pub enum Output {
     /// [`regions::region_key`](crate::regions::region_key), which no node has; what it is owed is
     /// appended to its log as to a node's.
     RegionRoutes {
-        /// The region.
         region: NodeKey,
         /// Filters now wanted.
         added: Vec<Arc<str>>,
@@ -257,7 +248,6 @@ pub enum Output {
     },
     /// Somebody is linked who carries messages to a region, or nobody is any more.
     RegionReach {
-        /// The region.
         region: NodeKey,
         /// Whether somebody is.
         reachable: bool,
@@ -267,7 +257,6 @@ pub enum Output {
     Carry {
         /// The region whose log it is.
         region: NodeKey,
-        /// Its class.
         class: Class,
         /// The node that carries it from now on.
         via: NodeKey,
@@ -353,18 +342,12 @@ pub enum Output {
     WillAsked {
         /// Who asks.
         from: NodeKey,
-        /// The client.
         client: ClientKey,
     },
     /// Publish the Will of a client whose node is dead, unless the client is here, or the Will was
     /// published before; then say `will_published`. If it is the Will of an open connection here,
     /// another node has published it: close that connection.
-    PublishWill {
-        /// The client.
-        client: ClientKey,
-        /// Its Will.
-        will: Box<KeptWill>,
-    },
+    PublishWill { client: ClientKey, will: Box<KeptWill> },
     /// Other nodes published these Wills: do not publish them, or deliver them a second time.
     WillsPublished(Vec<MessageId>),
     /// A look-up is over.

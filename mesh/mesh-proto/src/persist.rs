@@ -19,7 +19,6 @@ pub struct Restored {
     pub members: Vec<MemberRecord>,
     /// Routes of other origins.
     pub routes: Vec<RestoredRoutes>,
-    /// Registry entries.
     pub registry: StoredEntries,
     /// What was taken from other nodes' logs.
     pub links: Vec<RestoredLink>,
@@ -34,7 +33,6 @@ pub struct Restored {
 /// An origin's routes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoredRoutes {
-    /// The origin.
     pub origin: NodeKey,
     /// How far its operations are in.
     pub head: RouteHead,
@@ -49,7 +47,6 @@ pub struct RestoredLink {
     pub origin: NodeKey,
     /// Which log of that node.
     pub log_id: u64,
-    /// Its class.
     pub class: Class,
     /// The last sequence taken.
     pub last: u64,

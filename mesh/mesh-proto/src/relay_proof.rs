@@ -13,7 +13,6 @@ use verge_model::NodeId;
 use crate::output::Lane;
 use crate::wire::{Word, is_of_a_connect, is_transient, may_be_left_out};
 
-/// Bytes of a tag.
 pub const TAG_BYTES: usize = 16;
 
 /// Set in the number of a frame that may be dropped. Those frames are numbered apart from the others.
@@ -43,7 +42,6 @@ pub struct Proven<'a> {
     pub peer: &'a NodeId,
     /// What that node must have signed.
     pub statement: &'a [u8],
-    /// Its proof.
     pub proof: &'a [u8],
 }
 

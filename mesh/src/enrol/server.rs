@@ -31,7 +31,6 @@ pub struct Applicant {
     pub addr: SocketAddr,
     /// The key's `SubjectPublicKeyInfo`.
     pub public_key: Vec<u8>,
-    /// The request.
     pub request: Vec<u8>,
     /// Takes the answer.
     pub answer: oneshot::Sender<Vec<u8>>,

@@ -115,7 +115,6 @@ pub enum PkiError {
     /// The name cannot be written into a certificate of this kind.
     #[error("'{name}' cannot be named in a certificate: {detail}")]
     Name {
-        /// The name.
         name: String,
         /// What is wrong with it.
         detail: &'static str,

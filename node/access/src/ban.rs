@@ -30,7 +30,6 @@ pub enum BanKind {
     CertCommonName,
 }
 
-/// A ban.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ban {
     /// What `who` is.

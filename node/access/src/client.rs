@@ -31,7 +31,6 @@ pub const ATTRIBUTE_PREFIX: &str = "client_attrs.";
 /// A connected client.
 #[derive(Debug, Clone, Copy)]
 pub struct Client<'a> {
-    /// Its ClientId.
     pub client_id: &'a str,
     /// The name that it authenticated as.
     pub username: Option<&'a str>,

@@ -41,7 +41,6 @@ pub enum NameSource {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ClientIdBinding {
-    /// Any.
     #[default]
     Any,
     /// Only the client's name.
@@ -57,7 +56,6 @@ impl Credential for Context {
 }
 
 impl Login {
-    /// Its context.
     #[must_use]
     pub fn context(&self) -> &Context {
         static NONE: Context = Context {

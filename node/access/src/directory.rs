@@ -44,7 +44,6 @@ pub struct User {
     pub password: Option<PasswordHash>,
     /// A superuser skips authorisation.
     pub is_superuser: bool,
-    /// Its roles.
     pub roles: Vec<String>,
 }
 
@@ -110,7 +109,6 @@ impl Directory {
         Ok(())
     }
 
-    /// A user.
     #[must_use]
     pub fn user(&self, name: &str) -> Option<Arc<User>> {
         self.inner.read().users.get(name).cloned()

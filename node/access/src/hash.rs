@@ -45,7 +45,6 @@ pub enum Algorithm {
     Sha512,
     /// PBKDF2 with an HMAC.
     Pbkdf2,
-    /// bcrypt.
     Bcrypt,
 }
 
@@ -66,7 +65,6 @@ pub enum SaltPosition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Scheme {
-    /// The algorithm.
     pub algorithm: Algorithm,
     /// For plain digests.
     pub salt_position: SaltPosition,

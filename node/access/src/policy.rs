@@ -118,7 +118,6 @@ pub enum Decision<'a> {
 /// What decided a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Origin<'a> {
-    /// The source.
     pub source: Cow<'a, str>,
     /// The line or position of its rule.
     pub rule: Option<usize>,

@@ -63,7 +63,6 @@ pub fn is_odd_name(name: &str) -> bool {
 /// A request to authorise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Request<'a> {
-    /// The action.
     pub action: Action,
     /// The topic or filter, without a prefix of scope. For [`Action::Share`] it may begin with
     /// `$share/GROUP/` or `$exclusive/`, which rules can then ask for.

@@ -30,7 +30,6 @@ const PAIRS: u64 = 50;
 /// Members of a shared subscription.
 const MEMBERS: u64 = 4;
 
-/// Bytes of a payload.
 const PAYLOAD_BYTES: usize = 256;
 
 const V: ProtocolVersion = ProtocolVersion::V4;

@@ -17,7 +17,6 @@ pub enum Freshness {
 /// What a node has yet to learn.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CatchUp {
-    /// Its settings.
     pub settings: Freshness,
     /// It has started empty, and has not met the members.
     pub lacks_members: bool,

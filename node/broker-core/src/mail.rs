@@ -31,7 +31,6 @@ pub enum Mail {
     Handover {
         /// The node it came from.
         from: NodeKey,
-        /// The frame.
         frame: Bytes,
     },
     /// What this node itself knows of a session whose other homes are being asked, after
@@ -64,7 +63,6 @@ pub enum Mail {
     TakenOver(SessionName),
     /// A node says how far the messages of a client have come that has moved here.
     Trail {
-        /// The node.
         from: NodeKey,
         /// What it says.
         frame: Box<TrailFrame>,
@@ -204,7 +202,6 @@ impl fmt::Debug for Mail {
 /// What has become of a [lease](crate::leases).
 #[derive(Debug)]
 pub enum LeaseMail {
-    /// It is refused.
     Refused(crate::leases::frame::Cause),
     /// It will end, and this server takes the session.
     Recalled(NodeKey),
@@ -260,14 +257,12 @@ pub enum HubMail {
     Handover {
         /// That node.
         to: NodeKey,
-        /// The frame.
         frame: Bytes,
     },
     /// A message that no disk holds, for another node: QoS 0.
     Transient {
         /// That node.
         to: NodeKey,
-        /// Its class.
         class: Class,
         /// The encoded [`ForwardRecord`](crate::record::ForwardRecord).
         record: Bytes,
@@ -319,7 +314,6 @@ pub enum HubMail {
     Subscribed {
         /// Whose they are.
         session: SessionNo,
-        /// Their filters.
         filters: Vec<TopicFilter>,
     },
     /// A client of this leaf waits for these personal settings.

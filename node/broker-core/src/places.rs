@@ -30,7 +30,6 @@ pub(crate) use self::next::Target;
 /// Where a node is.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Place {
-    /// Its region.
     pub region: Arc<str>,
     /// Where it stands, if it was told.
     pub position: Option<Point>,

@@ -185,7 +185,6 @@ pub(crate) fn subscription_from_entry(
 pub struct ForwardRecord {
     /// Which of the receiver's subscriptions the message is for.
     pub targets: ForwardTargets,
-    /// The message.
     pub message: MessageRecord,
     /// How far the message goes, and from where. Behind the encoding of the others, where an earlier
     /// Verge does not look.

@@ -29,10 +29,8 @@ const SELECTING_WEIGHT: usize = 4;
 /// The longest topic that is kept, in bytes.
 pub(crate) const TOPIC_BYTES_MAX: usize = 512;
 
-/// A topic.
 #[derive(Debug)]
 pub(crate) struct Topic {
-    /// Its name.
     pub(crate) name: TopicName,
     /// What the rules say of it.
     pub(crate) rules: RuleOutcome,

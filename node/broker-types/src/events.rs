@@ -6,7 +6,6 @@ use serde::Serialize;
 use verge_model::UnixMillis;
 use verge_mqtt_proto::TopicName;
 
-/// An event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum EventKind {
     /// A CONNECT was accepted.
@@ -89,7 +88,6 @@ pub struct EventPayload<'a> {
     /// The peer's port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// The listener.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listener: Option<&'a str>,
     /// `MQTT`.

@@ -53,7 +53,6 @@ pub enum Copying {
 pub struct RealmQuota {
     /// A realm. With a trailing `*`, each realm that begins so.
     pub name: String,
-    /// Connections.
     pub connections_max: usize,
     /// Sessions, with or without a connection.
     pub sessions_max: usize,

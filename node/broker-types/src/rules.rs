@@ -13,9 +13,7 @@ use crate::spans::TraceParent;
 pub struct Validation {
     /// Its name in metrics and events.
     pub name: String,
-    /// The topics.
     pub filter: TopicFilter,
-    /// The type.
     pub message_type: MessageType,
     /// Messages that it refused.
     pub refused: AtomicU64,

@@ -12,7 +12,6 @@ use super::queue::QueuePolicy;
 /// Most rules: each is tried at every CONNECT.
 pub const SESSION_RULES_MAX: usize = 64;
 
-/// A rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionRule {
     /// Pattern of ClientIds; `None` is any.

@@ -21,7 +21,6 @@ const DESTINATION_BYTES_MAX: usize = 256;
 /// A valid `traceparent`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceParent {
-    /// The trace.
     pub trace_id: u128,
     /// The span that sent the message.
     pub span_id: u64,

@@ -3,7 +3,6 @@
 /// Who a template is filled in for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Facts<'a> {
-    /// The ClientId.
     pub client_id: &'a str,
     /// The User Name, or the principal that a certificate proves.
     pub username: Option<&'a str>,
@@ -22,7 +21,6 @@ pub enum TemplateError {
     /// A group the regular expression does not have.
     #[error("${number} is beyond the {groups} groups of the regular expression")]
     Group {
-        /// Its number.
         number: usize,
         /// How many there are.
         groups: usize,

@@ -152,7 +152,6 @@ fn read(counter: &AtomicU64) -> u64 {
 /// Counts of one topic, at one moment.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct TopicView {
-    /// The topic.
     pub topic: String,
     /// Since when it is counted, in Unix milliseconds.
     pub since: u64,

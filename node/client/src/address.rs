@@ -13,7 +13,6 @@ pub enum Scheme {
     Tcp,
     /// TLS over TCP.
     Tls,
-    /// QUIC.
     Quic,
     /// WebSocket over TCP.
     Ws,

@@ -22,7 +22,6 @@ pub struct SessionOptions {
     pub keep_alive_secs: u16,
     /// User Name.
     pub username: Option<String>,
-    /// Password.
     pub password: Option<Vec<u8>>,
     /// Proves that it knows the password by SCRAM-SHA-256, and does not say it; 5.0 only.
     pub scram: Option<Nonce>,

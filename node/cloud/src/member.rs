@@ -48,14 +48,12 @@ pub enum MemberEvent {
     /// Frames can be sent to the node on this link. However quickly a link is replaced, `Unlinked`
     /// comes in between.
     Linked {
-        /// The node.
         peer: NodeId,
         /// Which link.
         kind: LinkKind,
     },
     /// They cannot any more, or never could; what was sent may or may not have arrived.
     Unlinked {
-        /// The node.
         peer: NodeId,
         /// Which link.
         kind: LinkKind,

@@ -32,7 +32,6 @@ pub struct NodeView {
     pub node_id: String,
     /// What it is for.
     pub role: String,
-    /// Its region.
     pub region: String,
     /// The version of the program.
     pub version: &'static str,
@@ -70,7 +69,6 @@ pub struct UplinkView {
     pub log_id: String,
     /// Which of its uplinks.
     pub stream: u16,
-    /// The table.
     pub table: String,
     /// The last row in the table; not known until the sink answered.
     pub watermark: Option<u64>,

@@ -47,7 +47,6 @@ impl Catalog {
         })
     }
 
-    /// The schemas.
     #[must_use]
     pub fn schemas(&self) -> &Schemas {
         &self.schemas

@@ -24,7 +24,6 @@ pub enum Endpoint {
 pub struct HostName {
     /// The name, in lower case.
     pub host: String,
-    /// The port.
     pub port: u16,
 }
 

@@ -54,7 +54,6 @@ pub enum ConfigError {
     UnknownKey {
         /// Where it was written.
         place: Source,
-        /// The key.
         key: String,
         /// What may have been meant.
         nearest: String,
@@ -64,7 +63,6 @@ pub enum ConfigError {
     Value {
         /// Where it was written.
         place: Source,
-        /// The key.
         key: String,
         /// What was written.
         value: String,

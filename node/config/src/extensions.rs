@@ -267,10 +267,8 @@ pub struct AutoSubscribeSection {
     /// Maximum QoS.
     #[serde(default)]
     pub qos: u8,
-    /// No Local.
     #[serde(default)]
     pub no_local: bool,
-    /// Retain As Published.
     #[serde(default)]
     pub retain_as_published: bool,
     /// Retain Handling: 0, 1 or 2.

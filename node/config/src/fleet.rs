@@ -63,7 +63,6 @@ pub struct FleetSection {
     pub restarts_max: u16,
     /// The CA with which an issuer enrols nodes.
     pub ca_dir: Option<PathBuf>,
-    /// The passphrase of its key.
     pub ca_key_passphrase_file: Option<PathBuf>,
     /// The validity of the certificates that it issues.
     pub certificate_lifetime: Text<Span>,

@@ -32,7 +32,6 @@ pub struct Setting {
     pub place: Source,
     /// `section.key`.
     pub key: String,
-    /// Its value.
     pub value: Value,
 }
 

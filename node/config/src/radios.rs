@@ -220,7 +220,6 @@ fn require(holds: bool, key: &'static str, cause: impl fmt::Display) -> Result<(
 }
 
 impl RadioSection {
-    /// Its ClientId.
     #[must_use]
     pub fn client_id(&self) -> String {
         format!("radio:{}", self.name)

@@ -111,7 +111,6 @@ pub struct Config {
     pub lake: LakeSection,
     /// The admin API.
     pub admin: AdminSection,
-    /// The log.
     pub log: LogSection,
     /// Where spans go.
     pub traces: TracesSection,
@@ -140,7 +139,6 @@ pub struct NodeSection {
     pub id: NodeId,
     /// Its profile of defaults.
     pub role: Role,
-    /// Its region.
     pub region: String,
     /// Where it stands.
     pub position: Option<Text<LatLon>>,

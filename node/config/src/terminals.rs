@@ -21,7 +21,6 @@ const OVER_TLS: &str = "+tls";
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ListenerProtocol {
-    /// MQTT.
     #[default]
     Mqtt,
     /// GB/T 32960.3.

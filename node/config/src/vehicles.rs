@@ -157,7 +157,6 @@ pub enum Redirect {
     Auto,
     /// Those that have asked to be steered.
     Steered,
-    /// All.
     All,
 }
 

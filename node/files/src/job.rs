@@ -65,7 +65,6 @@ pub struct Done {
 /// A disk for tests and the simulation.
 #[derive(Debug, Default)]
 pub struct MemoryDisk {
-    /// The originals.
     pub originals: BTreeMap<Digest, Vec<u8>>,
     /// The cache.
     pub chunks: BTreeMap<Chunk, Vec<u8>>,

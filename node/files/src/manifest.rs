@@ -63,7 +63,6 @@ pub enum ManifestError {
     /// A hash.
     #[error("expected a SHA-256 in 64 hexadecimal digits")]
     Digest,
-    /// The name.
     #[error("name: expected 1 to {NAME_BYTES_MAX} bytes without '+', '#' or control characters")]
     Name,
     /// The size, or an index that does not fit it.

@@ -308,7 +308,6 @@ impl Files {
         }
     }
 
-    /// The counts.
     #[must_use]
     pub fn counts(&self) -> Counts {
         Counts { cache_bytes: self.cache.bytes, cache_limit_bytes: self.cache.limit, ..self.counts }

@@ -74,7 +74,6 @@ pub enum Trigger {
     Message,
     /// An event that it selects.
     Event,
-    /// Its timer.
     #[default]
     Timer,
     /// The action of a rule.
@@ -153,7 +152,6 @@ impl Function {
         })
     }
 
-    /// Its name.
     #[must_use]
     pub fn name(&self) -> &Arc<str> {
         &self.name

@@ -105,7 +105,6 @@ impl Runner {
         self.publish_status();
     }
 
-    /// The function.
     #[must_use]
     pub fn function(&self) -> &Arc<Function> {
         &self.function

@@ -27,7 +27,6 @@ pub struct Point {
 }
 
 impl Point {
-    /// Its degrees.
     #[must_use]
     pub fn degrees(self) -> LatLon {
         LatLon { lat: f64::from(self.lat) / PER_DEGREE, lon: f64::from(self.lon) / PER_DEGREE }
@@ -64,7 +63,6 @@ impl Circle {
         Self { centre, radius: metres.saturating_mul(10) }
     }
 
-    /// Its centre.
     #[must_use]
     pub fn centre(&self) -> Point {
         self.centre

@@ -15,7 +15,6 @@ use crate::spec::{GROUP_PREFIX, Overflow, Spec, SpecError, check_name};
 /// A checked declaration.
 #[derive(Debug)]
 pub struct Declared {
-    /// Its name.
     pub name: Arc<str>,
     /// What was declared.
     pub spec: Spec,

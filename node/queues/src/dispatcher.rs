@@ -44,7 +44,6 @@ pub struct Lease {
 pub struct Offer {
     /// The name of the queue.
     pub queue: std::sync::Arc<str>,
-    /// The worker.
     pub worker: WorkerId,
     /// What the outcome refers to.
     pub lease: Lease,

@@ -25,7 +25,6 @@ pub struct Status {
     pub bytes: u64,
     /// The age of the oldest of them.
     pub oldest_secs: u64,
-    /// Dead letters.
     pub dead_letters: u64,
     /// Workers that are connected here.
     pub workers: u64,

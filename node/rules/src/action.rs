@@ -54,7 +54,6 @@ pub enum ActionSpec {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PublishSpec {
-    /// The topic.
     pub topic: String,
     /// The payload: `${payload}` by default, and the row as JSON if it is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,17 +91,13 @@ pub struct Publisher {
 /// A message that a row became.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publication {
-    /// Its topic.
     pub topic: TopicName,
-    /// Its payload.
     pub payload: Bytes,
-    /// Its QoS.
     pub qos: QoS,
     /// Its RETAIN flag.
     pub retain: bool,
     /// Its Message Expiry Interval.
     pub expiry_secs: Option<u32>,
-    /// Its User Properties.
     pub user_properties: Vec<(String, String)>,
     /// Whether rules do not see it.
     pub skips_rules: bool,

@@ -37,7 +37,6 @@ pub(crate) struct Attempt {
     pub client_id: String,
     /// Its User Name, not yet verified.
     pub username: Option<String>,
-    /// Its Password.
     pub password: Option<Vec<u8>>,
     /// Its address, or its proxy's.
     pub peer: SocketAddr,

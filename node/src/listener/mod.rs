@@ -144,7 +144,6 @@ impl Terms {
 enum Door {
     /// TCP, with or without TLS.
     Tcp(std::net::TcpListener),
-    /// QUIC.
     Quic(Box<quic::endpoint::Door>),
 }
 
@@ -474,7 +473,6 @@ pub(crate) struct Arrival {
     pub info: ConnectionInfo,
     /// What was read: the CONNECT, unless that is not what the client sent.
     pub bytes: Vec<u8>,
-    /// Its place.
     pub place: Place,
     /// Its place among those who have not said who they are, if it has not: until it has.
     pub bench: Option<Box<Bench>>,
@@ -484,9 +482,7 @@ pub(crate) struct Arrival {
 
 /// A listener to be served by a shard's thread.
 pub(crate) struct Opening {
-    /// The listener.
     pub listener: Arc<Listener>,
-    /// Its doorman.
     pub doorman: Doorman,
     /// Set when it is to stop.
     pub stop: watch::Receiver<Option<Stop>>,

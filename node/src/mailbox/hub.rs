@@ -49,7 +49,6 @@ pub(crate) struct Found {
     pub entry: Option<Box<RegistryEntry>>,
     /// Whether all of them answered.
     pub complete: bool,
-    /// The homes.
     pub homes: Vec<NodeKey>,
 }
 

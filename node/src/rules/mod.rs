@@ -74,7 +74,6 @@ pub(crate) struct Rules {
 /// A rule that this node knows.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
-    /// Its id.
     pub id: String,
     /// Whether it is a replicated setting, and not in the configuration.
     pub is_replicated: bool,

@@ -18,10 +18,7 @@ use verge_mesh::provider;
 pub(crate) enum TlsError {
     /// A key that is needed is not set.
     #[error("{key} is not set: a tls:// or quic:// listener needs it")]
-    NotSet {
-        /// The key.
-        key: &'static str,
-    },
+    NotSet { key: &'static str },
     /// A file cannot be used.
     #[error("{key}: {source}")]
     Pem {

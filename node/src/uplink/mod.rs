@@ -45,12 +45,7 @@ const READS_MAX: usize = 64;
 pub(crate) enum UplinkOutput {
     /// Send a frame to a cloud peer. If there is no link, say so with
     /// [`Uplink::handle_link_down`].
-    Send {
-        /// The peer.
-        peer: NodeKey,
-        /// The frame.
-        frame: Bytes,
-    },
+    Send { peer: NodeKey, frame: Bytes },
     /// Commit the batch: it removes rows that are in the cloud's table, or changes the copies of sent ones.
     Trim(Batch),
 }

@@ -28,7 +28,6 @@ pub enum Operation {
     Get(String),
     /// Change or create it.
     Update(String),
-    /// Delete it.
     Delete(String),
     /// Publish its delta again.
     Delta(String),

@@ -32,7 +32,6 @@ pub struct Overview {
     pub replicas: Vec<NodeKey>,
     /// A linked node of an earlier release, which knows no resumption or retry.
     pub earlier_peer: Option<NodeKey>,
-    /// Its shadows.
     pub shadows: u64,
     /// Those, the deleted ones and the executions.
     pub documents: u64,
@@ -58,7 +57,6 @@ pub struct Counts {
 /// A job, and the executions that a node has of it.
 #[derive(Debug, Clone)]
 pub struct JobState {
-    /// The job.
     pub job: Arc<Job>,
     /// It has failed too often, and waits to be resumed.
     pub is_stopped: bool,
@@ -81,7 +79,6 @@ pub struct ShadowRow {
     pub thing: String,
     /// Empty for the classic shadow.
     pub name: String,
-    /// Its version.
     pub version: u32,
     /// In seconds since 1970.
     pub updated_at: u64,
@@ -96,7 +93,6 @@ pub struct ExecutionRow {
     pub job: String,
     /// With its mountpoint.
     pub thing: String,
-    /// Its status.
     pub status: Status,
     /// From 1; each retry raises it.
     #[serde(default)]

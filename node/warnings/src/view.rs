@@ -49,7 +49,6 @@ pub struct SiteView {
     pub kind: &'static str,
     /// The levels of its topic within which its ids are unique.
     pub namespace: Box<str>,
-    /// Its topic.
     pub topic: Arc<str>,
     /// Its [author](verge_model::ClientKey::author).
     pub publisher: ClientId,

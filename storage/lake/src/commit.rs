@@ -33,9 +33,7 @@ pub enum Request {
     Load {
         /// The log.
         stream: StreamKey,
-        /// Its node.
         origin_id: NodeId,
-        /// The table.
         table: String,
     },
     /// To store rows.
@@ -87,7 +85,6 @@ pub struct SinkCounters {
 pub struct SinkHandle {
     /// Questions. Try, and treat a full channel as a failed sink.
     pub requests: mpsc::Sender<Request>,
-    /// Answers.
     pub answers: mpsc::Receiver<Answer>,
     /// Counts.
     pub counters: Arc<SinkCounters>,

@@ -9,7 +9,6 @@ use verge_storage::record::OutboxRecord;
 pub struct StreamRows {
     /// The log.
     pub stream: StreamKey,
-    /// Its node.
     pub origin: NodeId,
     /// The watermark this follows.
     pub after: u64,
@@ -34,21 +33,16 @@ pub enum SinkError {
     /// The store refused or failed. What it has stored is known only by asking again.
     #[error("table '{table}': {detail}")]
     Store {
-        /// The table.
         table: String,
         /// The store's own words, in one line.
         detail: String,
     },
     /// The table lacks rows that were acknowledged. Nothing was stored, so that they can still come.
     #[error("table '{table}' has gone backwards")]
-    WentBack {
-        /// The table.
-        table: String,
-    },
+    WentBack { table: String },
     /// Other writers were faster each time. Nothing was stored.
     #[error("table '{table}': {attempts} commits in a row met another writer's")]
     Contended {
-        /// The table.
         table: String,
         /// How often it was tried.
         attempts: u32,

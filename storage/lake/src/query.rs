@@ -52,13 +52,11 @@ pub enum Format {
 /// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
-    /// The lake.
     #[error(transparent)]
     Lake(#[from] LakeError),
     /// A table cannot be opened.
     #[error("table '{table}': {detail}")]
     Table {
-        /// The table.
         table: String,
         /// The store's own words, in one line.
         detail: String,

@@ -12,9 +12,7 @@ use crate::store::{RocksStore, number};
 /// How much a family holds; estimates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FamilyDetails {
-    /// The family.
     pub family: Family,
-    /// Its rows.
     pub rows: u64,
     /// Bytes of those that were not deleted or written over, in table files.
     pub live_bytes: u64,

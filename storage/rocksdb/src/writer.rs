@@ -88,7 +88,6 @@ pub struct Backlog(u64);
 pub struct Refused {
     /// Why.
     pub reason: RefusedReason,
-    /// The batch.
     pub batch: Batch,
     /// Its completion, not called.
     pub completion: Completion,

@@ -18,7 +18,6 @@ pub struct CopiedKey {
     pub log: CopiedLog,
     /// The epoch of the origin's claim.
     pub epoch: Epoch,
-    /// The client.
     pub client: ClientKey,
 }
 

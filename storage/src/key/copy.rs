@@ -15,7 +15,6 @@ use crate::family::Family;
 /// The disk that rows are copies of: a node has another log id when it has another disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CopiedLog {
-    /// The node.
     pub origin: NodeKey,
     /// The log id of its data directory.
     pub log_id: u64,

@@ -15,7 +15,6 @@ use crate::record::DelayedRecord;
 pub struct DelayedKey {
     /// When it is published.
     pub due_at: UnixMillis,
-    /// The message.
     pub message: MessageId,
 }
 

@@ -12,9 +12,7 @@ use crate::family::Family;
 /// The key of a row of a forward log. The store gives `seq` at commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ForwardKey {
-    /// The peer.
     pub peer: NodeKey,
-    /// The class.
     pub class: Class,
     /// From 1, without gaps.
     pub seq: u64,

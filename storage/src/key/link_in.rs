@@ -20,7 +20,6 @@ pub struct LinkInKey {
     pub origin: NodeKey,
     /// The log id of its data directory.
     pub log_id: u64,
-    /// The class.
     pub class: Class,
 }
 

@@ -10,7 +10,6 @@ use super::{Key, KeyBuf, KeyError, Reader, Row};
 use crate::family::Family;
 use crate::record::MemberRecord;
 
-/// The key of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MemberKey(pub NodeKey);
 

@@ -10,7 +10,6 @@ use super::{Key, KeyBuf, KeyError, Reader, Row};
 use crate::family::Family;
 use crate::record::StoredMessage;
 
-/// The key of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MessageKey(pub MessageId);
 

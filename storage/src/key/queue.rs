@@ -17,7 +17,6 @@ pub const LANE_OWN: u8 = 1;
 /// The key of a message owed to a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct QueueKey {
-    /// The session.
     pub session_no: u64,
     /// [`LANE_IMPORTED`] or [`LANE_OWN`].
     pub lane: u8,

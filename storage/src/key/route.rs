@@ -12,7 +12,6 @@ use super::{Key, KeyBuf, KeyError, KeyRange, Reader, Row};
 use crate::family::Family;
 use crate::record::RouteRecord;
 
-/// The key of a route.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RouteKey {
     /// The node that wants the filter.

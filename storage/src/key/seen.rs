@@ -13,9 +13,7 @@ use crate::record::SeenRecord;
 /// The key of a mark that a session had a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SeenKey {
-    /// The session.
     pub session_no: u64,
-    /// The message.
     pub message: MessageId,
 }
 

@@ -10,10 +10,8 @@ use super::{Key, KeyBuf, KeyError, KeyRange, Reader, Row};
 use crate::family::Family;
 use crate::record::SubscriptionRecord;
 
-/// The key of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SubscriptionKey {
-    /// The session.
     pub session_no: u64,
     /// The Topic Filter, as the client wrote it.
     pub filter: Arc<str>,

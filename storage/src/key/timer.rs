@@ -18,7 +18,6 @@ use crate::record::TimerRecord;
 pub struct TimerKey {
     /// When: a moment, or one of those below.
     pub due: UnixMillis,
-    /// The session.
     pub session_no: u64,
 }
 

@@ -22,7 +22,6 @@ pub struct MessageRecord {
     pub stamp: Hlc,
     /// When it must no longer be delivered.
     pub expires_at: Option<UnixMillis>,
-    /// Its topic.
     pub topic: Arc<str>,
     /// QoS of the publication.
     pub qos: u8,
@@ -32,7 +31,6 @@ pub struct MessageRecord {
     pub class: Class,
     /// Its publish properties as `verge-mqtt-proto` encodes them, opaque here.
     pub properties: Bytes,
-    /// Its payload.
     pub payload: Bytes,
 }
 
@@ -109,7 +107,6 @@ impl MessageRecord {
 pub struct StoredMessage {
     /// How many queue rows name it; 0 if that is not known.
     pub references: u32,
-    /// The message.
     pub message: MessageRecord,
 }
 

@@ -11,17 +11,14 @@ use super::Record;
 /// A publication selected by an uplink rule: what becomes a row of the cloud's table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutboxRecord {
-    /// The message.
     pub id: MessageId,
     /// When it was accepted.
     pub published_at: UnixMillis,
     /// Who published it: the [author](verge_model::ClientKey::author), or in older rows its ClientId.
     pub client_id: ClientId,
-    /// Its topic.
     pub topic: Arc<str>,
     /// QoS of the publication.
     pub qos: u8,
-    /// Its payload.
     pub payload: Bytes,
 }
 

@@ -26,7 +26,6 @@ const COMMIT: u64 = 2;
 pub(crate) struct World {
     /// Milliseconds since the beginning.
     pub(crate) now: u64,
-    /// The nodes.
     pub(crate) nodes: Vec<Node>,
     /// Share of packets that are lost: datagrams are gone, frames come later.
     pub(crate) loss: f64,
@@ -54,13 +53,10 @@ pub(crate) struct Sent {
     pub(crate) datagrams: u64,
     /// All else.
     pub(crate) frame_bytes: u64,
-    /// Frames.
     pub(crate) frames: u64,
 }
 
-/// A node.
 pub(crate) struct Node {
-    /// The core.
     pub(crate) core: MeshCore,
     /// Members it was told are up.
     pub(crate) up: usize,

@@ -51,7 +51,6 @@ pub struct Version {
 pub enum RetainedFrame {
     /// All the sender has.
     Root {
-        /// Its digest.
         digest: [u8; 8],
     },
     /// The sender's groups that hold anything.
@@ -63,7 +62,6 @@ pub enum RetainedFrame {
     },
     /// The sender's buckets of one differing group that hold anything.
     Buckets {
-        /// The group.
         group: u8,
         /// Their digests, by bucket.
         digests: Vec<(u8, [u8; 8])>,
@@ -81,12 +79,9 @@ pub enum RetainedFrame {
     },
     /// Which topics the receiver is to send, by the hash.
     Wants {
-        /// The hashes.
         hashes: Vec<[u8; 8]>,
     },
-    /// Values.
     Values {
-        /// The values.
         values: Vec<SentValue>,
     },
 }
@@ -94,7 +89,6 @@ pub enum RetainedFrame {
 /// A value on its way.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SentValue {
-    /// The topic.
     pub topic: Box<str>,
     /// The record as it is stored.
     pub record: Bytes,

@@ -36,7 +36,6 @@ pub struct ForwardBounds {
     pub peer: NodeKey,
     /// The log's class.
     pub class: Class,
-    /// Its rows.
     pub rows: LogBounds,
     /// What the peer calls them.
     pub numbering: Numbering,
@@ -47,7 +46,6 @@ pub struct ForwardBounds {
 pub struct CustodySnapshot {
     /// The node they are for.
     pub peer: NodeKey,
-    /// Their class.
     pub class: Class,
     /// The last sequence of the log that is the peer's.
     pub acked: u64,

@@ -24,7 +24,6 @@ pub struct Confinement {
     pub roaming_distance_m: u32,
     /// The names of clients that are no vehicles.
     pub back_office: Vec<String>,
-    /// Their roles.
     pub back_office_roles: Vec<String>,
 }
 

@@ -14,7 +14,6 @@ use crate::NodeInfo;
 pub struct Grant {
     /// The node's role.
     pub role: Role,
-    /// Its region.
     pub region: String,
     /// Where it stands and may raise warnings: a centre, and a radius in metres.
     pub area: Option<(LatLon, u32)>,

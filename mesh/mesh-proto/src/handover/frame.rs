@@ -105,7 +105,6 @@ pub struct TakenLog {
     pub origin: NodeKey,
     /// The log id of that node's disk.
     pub log_id: u64,
-    /// The class.
     pub class: Class,
     /// The last sequence taken.
     pub last: u64,
@@ -156,7 +155,6 @@ pub struct SealedHeader {
     pub received: Vec<u16>,
     /// Messages settled a short time ago, which may arrive at the new owner by another way.
     pub settled: Vec<MessageId>,
-    /// The Will.
     pub will: Option<WillRecord>,
     /// Session Expiry Interval in seconds; `None` never expires.
     pub session_expiry_secs: Option<u32>,
@@ -173,7 +171,6 @@ pub struct TransferEntry {
     pub cursor: Cursor,
     /// The message's name.
     pub id: MessageId,
-    /// The message.
     pub message: MessageRecord,
     /// QoS of the delivery.
     pub qos: u8,

@@ -76,7 +76,6 @@ pub enum SettingsFrame {
     Buckets(Vec<u64>),
     /// Asks for a bucket's settings whose keys follow `after` and whose hashes are not in `has`.
     Ask {
-        /// The bucket.
         bucket: u8,
         /// The last key of the previous page, or empty.
         after: String,
@@ -85,7 +84,6 @@ pub enum SettingsFrame {
     },
     /// One page, in the order of keys.
     Settings {
-        /// The settings.
         page: Vec<Setting>,
         /// Whether the bucket has more.
         more: bool,

@@ -27,7 +27,6 @@ const ROWS_A_SCAN: usize = 4_096;
 /// The value of one key, as an issuer signed it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
-    /// The key.
     pub key: String,
     /// Milliseconds since 1970, and above every stamp that the issuer had seen.
     pub stamp: u64,

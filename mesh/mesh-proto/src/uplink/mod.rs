@@ -91,7 +91,6 @@ pub const HELD_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// One outbox log of one node: what a watermark belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StreamKey {
-    /// The node.
     pub origin: NodeKey,
     /// Which life of its data directory; sequences of another are not comparable.
     pub log_id: u64,

@@ -55,7 +55,6 @@ impl Default for ReceiverConfig {
 pub struct Part {
     /// The log.
     pub stream: StreamKey,
-    /// Its node.
     pub origin_id: NodeId,
     /// The table.
     pub name: String,
@@ -80,17 +79,11 @@ pub struct Commit {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReceiverOutput {
     /// Send an uplink frame; if there is no link any more, drop it.
-    Send {
-        /// The node.
-        peer: NodeKey,
-        /// The frame.
-        frame: Bytes,
-    },
+    Send { peer: NodeKey, frame: Bytes },
     /// Ask the sink for the watermark and answer with `handle_loaded` or `handle_load_failed`.
     Load {
         /// The log.
         stream: StreamKey,
-        /// Its node.
         origin_id: NodeId,
         /// The table.
         name: String,
@@ -100,7 +93,6 @@ pub enum ReceiverOutput {
     Commit(Commit),
     /// A node said something it may not; its frame was ignored.
     Refused {
-        /// The node.
         from: NodeKey,
         /// For the log.
         reason: String,
@@ -112,7 +104,6 @@ pub enum ReceiverOutput {
 pub struct StreamStatus {
     /// The log.
     pub stream: StreamKey,
-    /// Its node.
     pub origin_id: NodeId,
     /// The table.
     pub name: String,

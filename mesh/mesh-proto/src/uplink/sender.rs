@@ -68,7 +68,6 @@ pub enum SenderOutput {
     Send {
         /// The cloud peer.
         peer: NodeKey,
-        /// The frame.
         frame: Bytes,
     },
     /// Read rows, encode and compress them, and answer with `handle_rows`, naming the same `from`.

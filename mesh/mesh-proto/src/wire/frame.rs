@@ -179,7 +179,6 @@ pub enum RouteChange {
     Add(String),
     /// The origin does not want them any more.
     Remove {
-        /// The filter.
         filter: String,
         /// The sequence of the addition it takes back.
         added: u64,
@@ -205,7 +204,6 @@ pub struct RouteChunk {
 /// Durable up to here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteAck {
-    /// The head.
     pub head: RouteHead,
 }
 
@@ -232,14 +230,12 @@ pub struct Forward {
     pub class: Class,
     /// The place in the log.
     pub seq: u64,
-    /// The record.
     pub record: Bytes,
 }
 
 /// Everything up to `last` of the receiver's log is durable at the sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardAck {
-    /// The class.
     pub class: Class,
     /// Which log.
     pub log_id: u64,

@@ -22,7 +22,6 @@ pub struct RouteHead {
 /// How far the greeted node's forward log of one class is durable here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Received {
-    /// The class.
     pub class: Class,
     /// Which log of the greeted node.
     pub log_id: u64,

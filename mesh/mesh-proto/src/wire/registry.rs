@@ -69,7 +69,6 @@ pub struct SessionName {
 pub struct Beginning {
     /// The client's [`ClientKey::stable_hash`].
     pub hash: u64,
-    /// The node.
     pub node: NodeKey,
     /// The session's number there.
     pub session: u64,
@@ -105,7 +104,6 @@ pub struct GroupDigests {
 /// The second: buckets of one differing group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketDigests {
-    /// The group.
     pub group: u8,
     /// Buckets that hold anything, by bucket.
     pub buckets: Vec<(u8, [u8; 8])>,
@@ -119,7 +117,6 @@ pub struct BucketDigests {
 /// In place of the third and fourth, for many differing buckets of a group: a quarter of their bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketTags {
-    /// The group.
     pub group: u8,
     /// What tags are made with. It is another each time, so that two entries do not have one tag for ever.
     pub salt: u64,
@@ -148,7 +145,6 @@ pub struct RepairWants {
     pub keys: Vec<[u8; 8]>,
 }
 
-/// Entries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairEntries {
     /// The entries.

@@ -22,15 +22,9 @@ pub enum WillsFrame {
         serial: u64,
     },
     /// Keeper → all: is one of these clients with you? Its node is dead, and its Will is due.
-    Ask {
-        /// The clients.
-        clients: Vec<ClientKey>,
-    },
+    Ask { clients: Vec<ClientKey> },
     /// All → keeper: these are.
-    Held {
-        /// The clients.
-        clients: Vec<ClientKey>,
-    },
+    Held { clients: Vec<ClientKey> },
     /// Publisher → all: these Wills were published for nodes that are dead.
     Published {
         /// Their names.
@@ -48,6 +42,5 @@ pub struct KeptWill {
     /// How long after the death of its node it is published: the Will Delay Interval, or the end of
     /// the session if that is sooner.
     pub delay_secs: u32,
-    /// The Will.
     pub will: WillRecord,
 }

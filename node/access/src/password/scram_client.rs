@@ -25,7 +25,6 @@ pub enum ServerFault {
     Proof,
 }
 
-/// An exchange of a client.
 #[derive(Debug)]
 pub struct ClientExchange {
     /// The first message without its header, which both sign.

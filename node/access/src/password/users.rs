@@ -50,13 +50,11 @@ pub struct UsersError {
 /// What is wrong with a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum LineError {
-    /// Its form.
     #[error("expected NAME:SCRAM-SHA-256$…: add users with `verge passwd`")]
     Form,
     /// The name before the verifier.
     #[error("invalid user name (RFC 4013)")]
     Name,
-    /// The verifier.
     #[error("{0}")]
     Verifier(#[from] VerifierError),
     /// A hash of Mosquitto's.

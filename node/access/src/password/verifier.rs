@@ -48,10 +48,8 @@ pub struct Verifier {
 /// A text that is no verifier, or numbers that make none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum VerifierError {
-    /// Its form.
     #[error("not SCRAM-SHA-256$ITERATIONS:SALT$STOREDKEY:SERVERKEY")]
     Form,
-    /// Its iterations.
     #[error("iterations are {ITERATIONS_MIN} to {ITERATIONS_MAX}")]
     Iterations,
 }

@@ -31,7 +31,6 @@ pub struct Clients {
     pub other_files: Vec<Source>,
     /// The names of the back office.
     pub back_office: Vec<String>,
-    /// Its roles.
     pub back_office_roles: Vec<String>,
 }
 

@@ -63,7 +63,6 @@ pub struct CountersSnapshot {
     pub retained_replays_cut: u64,
     /// Filters of SUBSCRIBEs refused, by the standard's name of the reason.
     pub subscriptions_refused: BTreeMap<&'static str, u64>,
-    /// CONNECTs accepted.
     pub connects_accepted: u64,
     /// CONNECTs refused, by the standard's name of the reason.
     pub connects_refused: BTreeMap<&'static str, u64>,

@@ -20,37 +20,21 @@ pub enum HubOutput {
         ticket: Ticket,
         /// The rows.
         batch: Batch,
-        /// The promise.
         promise: Promise,
     },
     /// Put mail into a shard's mailbox.
-    Mail {
-        /// The shard.
-        to: ShardIndex,
-        /// The mail.
-        mail: Mail,
-    },
+    Mail { to: ShardIndex, mail: Mail },
     /// Write the greeting of a link.
     Hello {
-        /// The peer.
         peer: NodeKey,
         /// Which link.
         kind: LinkKind,
-        /// The frame.
         frame: Bytes,
     },
     /// Write a frame to a lane.
-    Send {
-        /// The peer.
-        peer: NodeKey,
-        /// The lane.
-        lane: Lane,
-        /// The frame.
-        frame: Bytes,
-    },
+    Send { peer: NodeKey, lane: Lane, frame: Bytes },
     /// Send a datagram.
     Datagram {
-        /// The peer.
         peer: NodeKey,
         /// The datagram.
         bytes: Bytes,
@@ -66,7 +50,6 @@ pub enum HubOutput {
     },
     /// Close the links of a peer.
     Close {
-        /// The peer.
         peer: NodeKey,
         /// For the log and the peer.
         reason: String,
@@ -135,7 +118,6 @@ pub enum HubOutput {
         entry: Option<Box<RegistryEntry>>,
         /// Whether all of them answered.
         complete: bool,
-        /// The homes.
         homes: Vec<NodeKey>,
     },
     /// Give this node's webhooks a frame of another's.

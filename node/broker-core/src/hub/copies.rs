@@ -55,7 +55,6 @@ const PASSES: u8 = 2;
 /// Who has second copies of a node's sessions, for the operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BuddyView {
-    /// The node.
     pub node: NodeKey,
     /// Whether it was sent all sessions.
     pub whole: bool,

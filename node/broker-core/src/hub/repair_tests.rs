@@ -204,7 +204,6 @@ struct Mesh {
     now: u64,
     /// Steps of the exchange that were sent.
     frames: usize,
-    /// Their bytes.
     bytes: usize,
 }
 

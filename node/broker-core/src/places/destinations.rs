@@ -13,13 +13,10 @@ use super::{Place, Places};
 /// A node that takes clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Destination {
-    /// Its key.
     pub node: NodeKey,
     /// Its name.
     pub node_id: Arc<str>,
-    /// Its role.
     pub role: Role,
-    /// Its region.
     pub region: Arc<str>,
     /// Where it stands.
     pub position: Option<Point>,

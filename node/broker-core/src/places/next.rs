@@ -13,7 +13,6 @@ use super::destinations::{Destination, Way};
 /// A node that takes a client.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Next {
-    /// The node.
     pub node: NodeKey,
     /// Where it is reached, as a Server Reference (4.11).
     pub reference: Arc<str>,

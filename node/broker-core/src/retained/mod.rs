@@ -112,7 +112,6 @@ pub struct RetainedValue {
 /// Some of the messages that a filter wants.
 #[derive(Debug, Default)]
 pub struct Page {
-    /// The messages.
     pub messages: Vec<Arc<Message>>,
     /// Behind which path, a topic or the beginning of some, the next page begins; `None`: there is none.
     pub more: Option<String>,

@@ -75,7 +75,6 @@ pub struct ForwardTargets {
 pub struct Match {
     /// The shard that serves the session.
     pub shard: ShardIndex,
-    /// The session.
     pub session: SessionNo,
     /// The stream the subscriptions were made on.
     pub tag: StreamTag,
@@ -107,7 +106,6 @@ pub(crate) struct Selecting {
 /// Another node that gets the message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteMatch {
-    /// The node.
     pub node: NodeKey,
     /// Whether that is no node but a region.
     pub is_region: bool,

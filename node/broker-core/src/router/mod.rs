@@ -90,7 +90,6 @@ impl<S: AsRef<str> + Clone + Into<Arc<str>>> RouteText for S {}
 pub struct Subscriber {
     /// The shard that serves the session.
     pub shard: ShardIndex,
-    /// The session.
     pub session: SessionNo,
     /// The stream of the session's client that the subscription was made on. Each has its own.
     pub tag: StreamTag,

@@ -14,7 +14,6 @@ use crate::places::Places;
 /// Where a publication that a subscription wants was made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Narrow {
-    /// Anywhere.
     #[default]
     Anywhere,
     /// At this node: `$local/`.

@@ -92,7 +92,6 @@ pub struct Ingress {
 
 /// What one call of a function has published and written.
 pub struct Outputs {
-    /// The function.
     pub function: Arc<Function>,
     /// Its messages and rows.
     pub effects: Vec<Effect>,

@@ -43,7 +43,6 @@ pub enum Query {
     ClientsOf(Box<ClientFilter>, usize),
     /// The sessions in memory that pass a filter.
     SessionsOf(Box<ClientFilter>),
-    /// Their subscriptions.
     SubscriptionsOf(Box<ClientFilter>),
     /// Up to so many connections whose clients have reported a position, and how many have.
     Positioned(usize),
@@ -162,7 +161,6 @@ pub struct ShardCounts {
 /// A message that is published later, for the administrator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DelayedView {
-    /// The message.
     pub id: MessageId,
     /// Where it is published.
     pub topic: String,

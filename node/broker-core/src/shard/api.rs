@@ -72,11 +72,9 @@ pub struct ConnectionInfo {
 /// planner that made it.
 #[derive(Debug, Clone)]
 pub struct Delivery {
-    /// The session.
     pub session: SessionNo,
     /// Its position in the session's own lane.
     pub seq: u64,
-    /// The message.
     pub message: Arc<Message>,
     /// QoS of the delivery.
     pub qos: QoS,
@@ -114,7 +112,6 @@ pub enum Answered {
     Some,
     /// All but those that are found dead, for which no client waits.
     Living,
-    /// All.
     All,
 }
 
@@ -148,12 +145,7 @@ pub enum Output {
         promise: Promise,
     },
     /// Put mail into another shard's mailbox; after the commits before it were submitted.
-    Mail {
-        /// The shard.
-        to: ShardIndex,
-        /// The mail.
-        mail: Mail,
-    },
+    Mail { to: ShardIndex, mail: Mail },
     /// Put mail into the hub's mailbox.
     Hub(HubMail),
     /// Offer the connection's unconsumed bytes again: it was waiting and now goes on.
@@ -173,14 +165,12 @@ pub enum Output {
     FeedStream {
         /// The connection.
         conn: ConnId,
-        /// The stream.
         stream: StreamNo,
     },
     /// End a stream; its connection goes on. The stream is forgotten.
     CloseStream {
         /// The connection.
         conn: ConnId,
-        /// The stream.
         stream: StreamNo,
         /// Its last output, to be followed by FIN; none if it is reset.
         last: Pieces,

@@ -30,7 +30,6 @@ pub const UPLINK_STREAM: u16 = 0;
 pub struct TopicRule {
     /// Which topics.
     pub filter: TopicFilter,
-    /// Their class.
     pub class: Option<Class>,
     /// What an acknowledgement of theirs promises.
     pub promise: Option<Promise>,

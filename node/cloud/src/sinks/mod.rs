@@ -56,7 +56,6 @@ type Addressed = (NodeKey, Bytes);
 /// The state of one sink. Counts are since the start.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct SinkView {
-    /// Its name.
     pub name: String,
     /// Its type.
     #[serde(rename = "type")]

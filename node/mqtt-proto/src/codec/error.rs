@@ -85,7 +85,6 @@ pub enum DecodeError {
     /// Will QoS 3.
     #[error("will QoS is 3 [MQTT-3.1.2-12]")]
     WillQos,
-    /// Will Retain without a Will.
     #[error("will retain without will flag [MQTT-3.1.2-13]")]
     WillRetainWithoutWill,
     /// Before 5.0 a password needs a user name.

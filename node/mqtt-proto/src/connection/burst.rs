@@ -120,7 +120,6 @@ impl<'a> Burst<'a> {
         self.bytes
     }
 
-    /// Its packets.
     #[inline]
     pub fn packets(&self) -> impl Iterator<Item = BurstPacket<'a>> + use<'a> {
         let (mut rest, topic_bytes) = (self.bytes, self.topic.len());

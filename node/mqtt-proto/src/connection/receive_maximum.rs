@@ -51,7 +51,6 @@ impl ReceiveWindow {
         index.is_some()
     }
 
-    /// The maximum.
     pub(crate) const fn maximum(&self) -> u16 {
         self.maximum
     }

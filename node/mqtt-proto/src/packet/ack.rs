@@ -49,7 +49,6 @@ impl AckKind {
         }
     }
 
-    /// Its packet.
     #[must_use]
     #[inline]
     pub const fn packet_type(self) -> PacketType {

@@ -146,29 +146,18 @@ impl PacketType {
 /// Any Control Packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Packet<'a> {
-    /// CONNECT.
     Connect(Connect<'a>),
-    /// CONNACK.
     Connack(Connack<'a>),
-    /// PUBLISH.
     Publish(Publish<'a>),
     /// PUBACK, PUBREC, PUBREL or PUBCOMP.
     Ack(Ack<'a>),
-    /// SUBSCRIBE.
     Subscribe(Subscribe<'a>),
-    /// SUBACK.
     Suback(Suback<'a>),
-    /// UNSUBSCRIBE.
     Unsubscribe(Unsubscribe<'a>),
-    /// UNSUBACK.
     Unsuback(Unsuback<'a>),
-    /// PINGREQ.
     Pingreq,
-    /// PINGRESP.
     Pingresp,
-    /// DISCONNECT.
     Disconnect(Disconnect<'a>),
-    /// AUTH.
     Auth(Auth<'a>),
 }
 

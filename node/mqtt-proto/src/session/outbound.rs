@@ -55,7 +55,6 @@ pub fn name_in_session(message: &Message, group: Option<&TopicFilter>) -> Messag
 pub struct Entry {
     /// Its place in the order.
     pub order: OrderKey,
-    /// The message.
     pub message: Arc<Message>,
     /// The QoS of this delivery: the smaller of the message's and the subscription's.
     pub qos: QoS,

@@ -39,7 +39,6 @@ pub trait Subscriber: Send + Sync + 'static {
 
 /// The mesh's links as a [`Subscriber`].
 pub struct MeshLinks {
-    /// The links.
     pub links: Links,
     /// Gives `mesh.crl`, which a reload may change.
     pub file: Box<dyn Fn() -> Option<PathBuf> + Send + Sync>,

@@ -29,7 +29,6 @@ pub struct Gauge {
     pub name: &'static str,
     /// One sentence without its full stop.
     pub help: &'static str,
-    /// The value.
     pub value: f64,
 }
 

@@ -144,7 +144,6 @@ pub struct Call {
     pub method: String,
     /// The path and query.
     pub uri: String,
-    /// The body.
     pub body: Bytes,
 }
 
@@ -153,7 +152,6 @@ pub struct Call {
 pub struct Reply {
     /// The HTTP status.
     pub status: u16,
-    /// The body.
     pub body: Bytes,
 }
 

@@ -73,7 +73,6 @@ pub enum BackupError {
         /// What the store says of it.
         detail: String,
     },
-    /// The store.
     #[error(transparent)]
     Store(#[from] StoreError),
 }

@@ -19,7 +19,6 @@ const QUIET: Duration = Duration::from_secs(1);
 /// A session at the other broker.
 #[derive(Debug, Clone)]
 pub struct StoredSession {
-    /// Its ClientId.
     pub client_id: String,
     /// The filters that it may have.
     pub filters: Vec<String>,

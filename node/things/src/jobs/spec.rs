@@ -69,19 +69,15 @@ pub enum Amendment {
 /// Why a job is refused.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
-    /// Its id.
     #[error("id: use 1 to 64 letters, digits, _ and -")]
     Id,
-    /// Its targets.
     #[error("give either 1 to {THINGS_MAX} things or a role")]
     Targets,
     /// One of them.
     #[error("things: {0:?} is not the name of a thing")]
     Thing(String),
-    /// Its mountpoint.
     #[error("mountpoint: it needs a role, and ends with /")]
     Mountpoint,
-    /// Its document.
     #[error("document: larger than {DOCUMENT_BYTES_MAX} bytes")]
     Document,
     /// Something in it.

@@ -19,7 +19,6 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// As bytes.
     pub(super) fn to_bytes(self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..4].copy_from_slice(&self.run.to_be_bytes());

@@ -50,7 +50,6 @@ struct Uplink {
 pub struct Rows {
     /// The node.
     pub origin: String,
-    /// Rows.
     pub rows: u64,
     /// Different sequence numbers.
     pub seqs: u64,
@@ -65,7 +64,6 @@ pub struct Rows {
 /// What a node says of itself, and the tables of it.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct NodeFacts {
-    /// The node.
     pub node: String,
     /// Debts it took on since its start.
     pub opened: u64,

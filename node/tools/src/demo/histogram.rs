@@ -44,7 +44,6 @@ impl Histogram {
         Some(Duration::from_micros(self.counts.value_at_quantile(fraction)).min(self.longest()?))
     }
 
-    /// The longest.
     #[must_use]
     pub fn longest(&self) -> Option<Duration> {
         (!self.is_empty()).then_some(self.longest)

@@ -32,7 +32,6 @@ pub struct Report {
     pub windows: Windows,
     /// The warnings of the stopped-vehicle detector.
     pub hazards: Hazards,
-    /// Times.
     pub latencies: Vec<NamedTimes>,
     /// What each node that speaks MQTT says, and the tables of it.
     pub nodes: Vec<NodeFacts>,
@@ -47,7 +46,6 @@ pub struct Run {
     pub trace: String,
     /// Roadside units.
     pub rsus: usize,
-    /// Vehicles.
     pub vehicles: usize,
     /// Of those, how many use TLS.
     pub vehicles_tls: usize,

@@ -113,7 +113,6 @@ pub struct World {
 /// What is still owed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Owed {
-    /// Commands.
     pub commands: u64,
     /// Position reports.
     pub cams: u64,

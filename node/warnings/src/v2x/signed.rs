@@ -12,7 +12,6 @@ use verge_v2x::{Unverified, Verdict};
 /// A payload that waits for its verdict.
 #[derive(Debug)]
 pub struct Verification {
-    /// The payload.
     pub payload: Bytes,
     /// Set it, and wake the shard.
     pub verdict: OnceLock<Verdict>,

@@ -85,7 +85,6 @@ pub struct Outcome {
 /// Why a client was not erased, or not from all of a table.
 #[derive(Debug, thiserror::Error)]
 pub enum EraseError {
-    /// The lake.
     #[error(transparent)]
     Lake(#[from] LakeError),
     /// It may be a table's own directory, or the lake's parent.

@@ -15,7 +15,6 @@ use crate::query::Format;
 use crate::schema::{PARTITION_COLUMN, TableBuilder, delta_columns};
 use crate::testing::{TempLake, commit, resume, rows};
 
-/// The default settings.
 pub(super) const DEFAULTS: Settings = Settings {
     retention: None,
     vacuum_after: Duration::from_secs(3600),

@@ -49,13 +49,10 @@ pub struct Owner {
 /// One subscription of a session, enough to serve it where its owner cannot be reached.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SubscriptionEntry {
-    /// The filter.
     pub filter: String,
     /// Maximum QoS.
     pub qos: u8,
-    /// No Local.
     pub no_local: bool,
-    /// Retain As Published.
     pub retain_as_published: bool,
     /// Retain Handling; with 4 added, the subscription was made on a stream other than the control
     /// stream.

@@ -49,7 +49,6 @@ impl Rows {
         Some(Self { head: Head { stream, origin_id, name }, first, last, rows })
     }
 
-    /// Its stream.
     #[must_use]
     pub fn stream(&self) -> StreamKey {
         self.head.stream

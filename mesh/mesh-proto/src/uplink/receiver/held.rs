@@ -10,7 +10,6 @@ pub(super) const FULL: u64 = BATCH_BYTES_MAX as u64;
 pub struct HeldBatch {
     /// Rows up to here are held or committed already.
     pub after: u64,
-    /// The batch.
     pub batch: Batch,
 }
 

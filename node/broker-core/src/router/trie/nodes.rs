@@ -12,7 +12,6 @@ pub(super) const NONE: u32 = u32::MAX;
 const BLOCK: usize = 1 << BLOCK_BITS;
 const BLOCK_BITS: u32 = 12;
 
-/// A node.
 #[derive(Debug)]
 pub(super) struct Node<V> {
     /// What leads here from the parent, empty if it is `+`, and what follows, if nothing else does.

@@ -76,7 +76,6 @@ struct Line {
     node: NodeKey,
     /// The first message that came straight.
     first: Option<MessageId>,
-    /// The last.
     last: Option<MessageId>,
     /// Whether one came straight that an older segment holds too.
     met: bool,

@@ -30,7 +30,6 @@ pub(in crate::shard) struct GivingWay {
 /// The bytes of a shard's queues that can give way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BacklogView {
-    /// Of the largest.
     pub largest: u64,
     /// Of all.
     pub total: u64,

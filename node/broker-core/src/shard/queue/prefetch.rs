@@ -81,7 +81,6 @@ impl fmt::Debug for QueueRead {
     }
 }
 
-/// A page of a queue.
 pub struct QueuePage {
     no: SessionNo,
     wanted: Wanted,

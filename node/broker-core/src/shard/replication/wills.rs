@@ -30,40 +30,23 @@ pub enum WillMail {
     Asked {
         /// Who asks.
         from: NodeKey,
-        /// The client.
         client: ClientKey,
     },
     /// Publish the Will of a client whose node is dead, unless it is connected here.
-    Publish {
-        /// The client.
-        client: ClientKey,
-        /// Its Will.
-        will: Box<KeptWill>,
-    },
+    Publish { client: ClientKey, will: Box<KeptWill> },
 }
 
 /// What a shard says about Wills to the rest of the mesh.
 #[derive(Debug)]
 pub enum WillSaid {
     /// Keep the Will of a client that is connected here; `None`: it is over.
-    Keep {
-        /// The client.
-        client: ClientKey,
-        /// Its Will.
-        will: Option<Box<KeptWill>>,
-    },
+    Keep { client: ClientKey, will: Option<Box<KeptWill>> },
     /// This node has restarted, and found the Will of a session that ended with its connection.
-    Recovered {
-        /// The client.
-        client: ClientKey,
-        /// Its Will.
-        will: Box<KeptWill>,
-    },
+    Recovered { client: ClientKey, will: Box<KeptWill> },
     /// The client of [`WillMail::Asked`] is here.
     Held {
         /// Who asked.
         to: NodeKey,
-        /// The client.
         client: ClientKey,
     },
     /// The Will of [`WillMail::Publish`] is published, durably.

@@ -74,7 +74,6 @@ pub(crate) enum Ownership {
     Sealed(Box<Sealed>),
 }
 
-/// A session.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) no: SessionNo,

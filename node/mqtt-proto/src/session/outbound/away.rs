@@ -11,7 +11,6 @@ use super::{Entry, Hold, OrderKey, Outbound, Waiting};
 pub struct Wanted {
     /// [`OrderKey::lane`] of the entries.
     pub lane: u8,
-    /// Their class.
     pub class: Class,
     /// [`OrderKey::seq`] of each, ascending.
     pub seqs: Vec<u64>,

@@ -7,7 +7,6 @@ use super::{OrderKey, Outbound};
 /// A message that only the store has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Waiting {
-    /// Its class.
     pub class: Class,
     /// Its place.
     pub order: OrderKey,

@@ -29,9 +29,7 @@ pub struct Manifest {
     pub sha256: String,
     /// Its size.
     pub bytes: u64,
-    /// Its architecture.
     pub architecture: String,
-    /// Its version.
     pub version: String,
     /// The format of the data directories that it writes.
     pub store_format: u32,
@@ -86,7 +84,6 @@ pub enum ProgramError {
     /// The present program could not open the data again.
     #[error("it writes store format {0}, so there would be no way back: install it as a package")]
     StoreFormat(u32),
-    /// It is older.
     #[error("version {0} is older than the running one: sign it with --allow-downgrade")]
     Older(String),
     /// A later signature has been in force.

@@ -28,7 +28,6 @@ const SESSIONS: usize = 200;
 /// Publications of one publisher under way: with all publishers, enough for large groups of a
 /// commit that waits for the disk.
 const WINDOW: usize = 32;
-/// Bytes of a payload.
 pub(crate) const PAYLOAD_BYTES: usize = 256;
 /// Silence after which what is awaited is lost, in nanoseconds.
 const GIVE_UP: u64 = 20 * SEC;

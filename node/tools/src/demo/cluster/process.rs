@@ -25,9 +25,7 @@ const TAIL_BYTES: u64 = 8 << 10;
 /// How a node is started.
 #[derive(Debug, Clone)]
 pub struct Spec {
-    /// Its name.
     pub name: String,
-    /// The program.
     pub program: PathBuf,
     /// Its arguments.
     pub args: Vec<String>,
