@@ -174,7 +174,7 @@ impl Node {
         let clock = Clock::start();
         let open_files_max = descriptors::prepare(config.sockets_max());
         let id = &config.node.id;
-        let admin_server = AdminServer::bind(config.admin.listen)?;
+        let admin_server = AdminServer::bind(config.admin.listen.addr)?;
         let admin_server = admin_server.secured(&config).map_err(StartError::Access)?;
         let (mut listeners, live) = Listener::bind_all(&config)?;
         for (listener, section) in listeners.iter().zip(&config.listeners) {
@@ -341,7 +341,7 @@ impl Node {
                     if shared.realms.has_older_sessions() {
                         core.tell_of_older_sessions();
                     }
-                    if !config.mesh.join_names.is_empty() {
+                    if !config.mesh.join.names.is_empty() {
                         core.expect_seeds();
                     }
                     core.compare_starts(starts);
@@ -492,7 +492,7 @@ impl Node {
             remote,
             inner,
             traces,
-            dashboard: Dashboard::new(config.admin.access.map_tiles.clone()),
+            dashboard: Dashboard::new(config.admin.map_tiles.clone()),
             offline: <_>::default(),
         };
         let admin_addr = admin_server.addr();

@@ -114,11 +114,10 @@ impl App {
         let mesh = links.local_addr();
         let names = NameWatch::start(&config.mesh, mesh).map_err(|e| format!("resolver: {e}"))?;
         let core_config = mesh_config(&config, mesh, &store);
-        let (admin_listener, admin) = admin::bind(config.admin.listen).await?;
+        let (admin_listener, admin) = admin::bind(config.admin.listen.addr).await?;
         let server = admin_listener.into_std().and_then(AdminServer::of);
         let server = server.map_err(|e| format!("admin address {admin}: {e}"))?.secured(&config)?;
-        let server =
-            if config.admin.access.public_tls { server.with_public_tls(None) } else { server };
+        let server = if config.admin.public_tls { server.with_public_tls(None) } else { server };
 
         let node = NodeView::of(&core_config.info(), lake.to_string());
         let mut core = MeshCore::new(core_config, restored, clock.now(), rand::random());
@@ -308,14 +307,15 @@ async fn look_after(store: Weak<RocksStore>, mut stop: watch::Receiver<bool>) {
 
 fn links_config(config: &Config, node_id: &NodeId) -> Result<LinksConfig, String> {
     let mesh = &config.mesh;
-    let anywhere: SocketAddr = match (mesh.dev, mesh.join.iter().all(SocketAddr::is_ipv4)) {
+    let anywhere: SocketAddr = match (mesh.dev, mesh.join.addrs.iter().all(SocketAddr::is_ipv4)) {
         (true, true) => SocketAddr::from(([127, 0, 0, 1], 0)),
         (false, true) => SocketAddr::from(([0, 0, 0, 0], 0)),
         (true, false) => SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, 0)),
         (false, false) => SocketAddr::from((std::net::Ipv6Addr::UNSPECIFIED, 0)),
     };
-    let anywhere = if mesh.join_names.is_empty() { anywhere } else { listen_addr(mesh) };
-    let mut links = LinksConfig::new(mesh.listen.unwrap_or(anywhere), identity(config, node_id)?);
+    let anywhere = if mesh.join.names.is_empty() { anywhere } else { listen_addr(mesh) };
+    let mut links =
+        LinksConfig::new(mesh.listen.addr.unwrap_or(anywhere), identity(config, node_id)?);
     links.dev = mesh.dev;
     if advertised(mesh, links.listen).1 {
         links.timing.keep_alive_max = verge_mesh::KEEP_ALIVE_MAX_BEHIND_NAT;
@@ -343,11 +343,11 @@ fn mesh_config(config: &Config, listening: SocketAddr, store: &RocksStore) -> Me
         advertise,
         position: None,
         listeners: Vec::new(),
-        admin: Some(config.admin.listen),
+        admin: Some(config.admin.listen.addr),
         incarnation: identity.incarnation,
         log_id: identity.log_id,
         dials_only,
-        join: config.mesh.join.clone(),
+        join: config.mesh.join.addrs.clone(),
         lookup_timeout: MeshConfig::LOOKUP_TIMEOUT,
         forget_after: None,
     }

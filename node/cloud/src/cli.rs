@@ -218,7 +218,7 @@ mod tests {
              --set node.id=cloud-7")
             .unwrap();
         assert_eq!(config.lake.dir, "/l");
-        assert_eq!(config.mesh.join.len(), 2);
+        assert_eq!(config.mesh.join.addrs.len(), 2);
         assert_eq!(config.node.id.as_str(), "cloud-7");
         for line in [
             "query SELECT",

@@ -242,13 +242,13 @@ fn mesh(mesh: &MeshSection) -> Result<(), ConfigError> {
             known.end()
         ));
     }
-    let names = mesh.join_names.len();
+    let names = mesh.join.names.len();
     if names > JOIN_NAMES_MAX {
         return wrong(format!("mesh.join: {names} host names, at most {JOIN_NAMES_MAX}"));
     }
     let loopback = |addr: &SocketAddr| addr.ip().is_loopback();
     if mesh.dev {
-        let addresses = mesh.listen.iter().chain(&mesh.advertise).chain(&mesh.join);
+        let addresses = mesh.listen.addr.iter().chain(&mesh.advertise.addr).chain(&mesh.join.addrs);
         if let Some(addr) = addresses.into_iter().find(|addr| !loopback(addr)) {
             return wrong(format!(
                 "mesh.dev = true is for loopback only, and {addr} is not: use a certificate of \
@@ -265,8 +265,8 @@ fn mesh(mesh: &MeshSection) -> Result<(), ConfigError> {
             ));
         }
     }
-    let is_advertised = mesh.advertise.is_some() || mesh.advertise_name.is_some();
-    match mesh.listen {
+    let is_advertised = mesh.advertise.addr.is_some() || mesh.advertise.name.is_some();
+    match mesh.listen.addr {
         Some(listen) if listen.ip().is_unspecified() && !is_advertised && !mesh.dials_only => {
             wrong(format!(
                 "mesh.listen = {listen} does not tell peers where to reach this node: set \

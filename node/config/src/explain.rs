@@ -4,10 +4,9 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-use super::keys::{KEYS, Kind, has_field, meaning};
+use super::keys::{self, KEYS, Kind};
 use super::load::{self};
 use super::sections::Config;
-use super::security::{BackendKind, backend_keys};
 
 impl Config {
     /// The whole configuration as text: valid TOML, with a comment on each line.
@@ -17,12 +16,11 @@ impl Config {
         let mut out = summary(self);
         let mut open = String::new();
         // The keys of a list's entries are not in the tree.
-        let top_level = KEYS.iter().filter(|(key, ..)| load::at(&tree, key).is_some());
-        let (lists, values): (Vec<_>, Vec<_>) =
-            top_level.partition(|(_, kind, _)| *kind == Kind::Tables);
+        let top_level = KEYS.iter().filter(|key| load::at(&tree, &key.name).is_some());
+        let (lists, values): (Vec<_>, Vec<_>) = top_level.partition(|key| key.kind == Kind::Tables);
         let width = 46;
-        for (key, ..) in values {
-            let (section, name) = key.split_once('.').unwrap_or((key.as_str(), ""));
+        for declared in values {
+            let (key, section, name) = (&declared.name, declared.parent(), declared.short_name());
             if section != open {
                 section.clone_into(&mut open);
                 let _ = writeln!(out, "\n[{section}]");
@@ -33,18 +31,30 @@ impl Config {
                 false => format!("{name} = {value}"),
             };
             let place = self.origins.get(key).map(|place| format!(" (from {place})"));
-            let _ = writeln!(out, "{line:width$} # {}{}", meaning(key), place.unwrap_or_default());
+            let _ = writeln!(
+                out,
+                "{line:width$} # {}{}",
+                declared.explanation(),
+                place.unwrap_or_default()
+            );
         }
-        for (key, ..) in lists {
+        for list in lists {
+            let key = &list.name;
             for item in load::at(&tree, key).and_then(|list| list.as_array()).into_iter().flatten()
             {
-                let _ = writeln!(out, "\n[[{key}]] # {}", meaning(key));
+                let _ = writeln!(out, "\n[[{key}]] # {}", list.explanation());
                 for (name, value) in item.as_object().into_iter().flatten() {
-                    if value.is_null() || !applies(key, item, name) {
+                    let entry_type = item["type"].as_str().unwrap_or_default();
+                    let applies = |field: &&keys::Key| {
+                        !value.is_null()
+                            && field.applies_to(entry_type)
+                            && (key != "sinks" || super::dataflow::applies(entry_type, name))
+                    };
+                    let Some(field) = keys::find(&format!("{key}.{name}")).filter(applies) else {
                         continue;
-                    }
+                    };
                     let line = format!("{name} = {}", toml_of(name, value));
-                    let _ = writeln!(out, "{line:width$} # {}", meaning(&format!("{key}.{name}")));
+                    let _ = writeln!(out, "{line:width$} # {}", field.explanation());
                 }
             }
         }
@@ -81,17 +91,6 @@ impl Config {
     }
 }
 
-/// Whether a field of an entry means anything for the entry's type.
-fn applies(list: &str, entry: &Value, field: &str) -> bool {
-    let is_of_type = |kind: &BackendKind| entry["type"] == kind.as_str();
-    has_field(list, field)
-        && (list != "sinks"
-            || super::dataflow::applies(entry["type"].as_str().unwrap_or_default(), field))
-        && backend_keys(list)
-            .filter(|(name, ..)| *name == field)
-            .all(|(_, _, kinds, ..)| kinds.is_empty() || kinds.iter().any(is_of_type))
-}
-
 fn toml_of(field: &str, value: &Value) -> String {
     if let (Some(items), "actions") = (value.as_array(), field) {
         return format!(
@@ -118,7 +117,7 @@ fn summary(config: &Config) -> String {
             listener.url.0
         );
     }
-    let mesh = match (config.mesh.written_listen(), config.mesh.seeds()) {
+    let mesh = match (config.mesh.listen.written(), config.mesh.seeds()) {
         (None, 0) => "# No mesh: mesh.listen and mesh.join are not set.".to_owned(),
         (Some(listen), 0) => format!("# Other nodes join at {listen}."),
         (Some(listen), seeds) => format!("# Mesh address {listen}; joins through {seeds} seed(s)."),

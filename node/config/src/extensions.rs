@@ -17,6 +17,9 @@ use super::check::wrong;
 use super::error::ConfigError;
 use super::sections::Config;
 use super::text::{Span, Text};
+use crate::keys::{Kind, section};
+use crate::profile::MIB;
+use crate::text::secs;
 
 /// Checks what no single value shows.
 pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
@@ -174,56 +177,56 @@ pub fn auto_subscriptions(config: &Config) -> Result<Vec<AutoSubscription>, Conf
     Ok(out)
 }
 
-/// `[retained]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RetainedSection {
-    /// Most topics with a retained message.
-    pub messages_max: usize,
-    /// Most bytes of retained messages.
-    pub bytes_max: usize,
-    /// A leaf keeps their values although none of its clients subscribes to them.
-    pub pinned_filters: Vec<String>,
+section! {
+    /// `[retained]`
+    RetainedSection(profile) {
+        /// maximum retained topics; more get 0x97
+        messages_max: usize = profile.pick(100_000, 1_000_000) => reloaded,
+        /// maximum bytes of retained messages; more get 0x97
+        bytes_max: usize = profile.pick(64 * MIB, 512 * MIB) => reloaded,
+        /// filters whose retained values a leaf keeps for use behind a cut
+        pinned_filters: Vec<String>,
+    }
 }
 
-/// `[shared]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SharedSection {
-    /// How groups choose the member that gets a message.
-    pub strategy: Text<ShareStrategy>,
-    /// When another member gets what one has not acknowledged.
-    pub redeliver: Redeliver,
+section! {
+    /// `[shared]`
+    SharedSection {
+        /// how a shared subscription selects a member
+        strategy: Text<ShareStrategy> = Text(ShareStrategy::LocalFirst),
+        /// when a member's unacknowledged messages go to another member
+        redeliver: Redeliver = Redeliver::SessionEnd,
+    }
 }
 
-/// `[delayed]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct DelayedSection {
-    /// Most messages that wait to be published; 0 takes none.
-    pub messages_max: u64,
-    /// Most bytes of them.
-    pub bytes_max: u64,
+section! {
+    /// `[delayed]`
+    DelayedSection(profile) {
+        /// maximum pending $delayed/SECONDS/TOPIC messages; 0 disables them
+        messages_max: u64 = profile.pick(10_000, 100_000),
+        /// maximum bytes of pending delayed messages
+        bytes_max: u64 = profile.pick(16 * MIB, 128 * MIB) as u64,
+    }
 }
 
-/// `[sys]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SysSection {
-    /// How often `$SYS` topics are published; 0 is never.
-    pub interval: Text<Span>,
+section! {
+    /// `[sys]`
+    SysSection {
+        /// interval between $SYS updates; 0s disables them
+        interval: Text<Span> = secs(60),
+    }
 }
 
-/// `[events]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct EventsSection {
-    /// Events of clients that are published.
-    pub on: Vec<String>,
-    /// Where subscribers get them.
-    pub scope: EventScope,
-    /// Most of them in a second.
-    pub rate_max: u32,
+section! {
+    /// `[events]`
+    EventsSection {
+        /// client events to publish
+        on: Vec<String> => like(Kind::List(&Kind::Choice(&["connected", "disconnected", "subscribed", "unsubscribed", "dropped"]))),
+        /// where subscribers get this node's client events
+        scope: EventScope = EventScope::Node,
+        /// maximum events per second; more are dropped
+        rate_max: u32 = 1_000,
+    }
 }
 
 /// Where subscribers get a node's client events.
@@ -236,79 +239,72 @@ pub enum EventScope {
     Mesh,
 }
 
-/// `[topic_metrics]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TopicMetricsSection {
-    /// Topics that are counted from the start.
-    pub topics: Vec<String>,
+section! {
+    /// `[topic_metrics]`
+    TopicMetricsSection {
+        /// topics with their own counters from startup
+        topics: Vec<String>,
+    }
 }
 
-/// `[[rewrite]]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RewriteSection {
-    /// What it is for.
-    pub action: RewriteAction,
-    /// Which topics.
-    pub filter: String,
-    /// What of them is kept, in groups.
-    pub regex: String,
-    /// What they become.
-    pub destination: String,
+section! {
+    /// `[[rewrite]]`
+    RewriteSection {
+        /// packets that the rule applies to
+        action: RewriteAction = RewriteAction::All => required,
+        /// topics that the rule applies to
+        filter: String => required,
+        /// pattern whose groups the destination can use
+        regex: String => required,
+        /// replacement topic
+        destination: String => required,
+    }
 }
 
-/// `[[auto_subscribe]]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct AutoSubscribeSection {
-    /// The filter, with places for what is known of the client.
-    pub filter: String,
-    /// Maximum QoS.
-    #[serde(default)]
-    pub qos: u8,
-    #[serde(default)]
-    pub no_local: bool,
-    #[serde(default)]
-    pub retain_as_published: bool,
-    /// Retain Handling: 0, 1 or 2.
-    #[serde(default)]
-    pub retain_handling: u8,
+section! {
+    /// `[[auto_subscribe]]`
+    AutoSubscribeSection {
+        /// topic filter, with placeholders such as ${clientid}
+        filter: String => required,
+        /// maximum QoS
+        qos: u8,
+        /// No Local option
+        no_local: bool,
+        /// Retain As Published option
+        retain_as_published: bool,
+        /// Retain Handling option: 0, 1 or 2
+        retain_handling: u8,
+    }
 }
 
-/// `[[sessions]]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SessionRuleSection {
-    /// Pattern of ClientIds; `None` is any.
-    #[serde(default)]
-    pub clients: Option<String>,
-    /// Pattern of User Names; `None` is any.
-    #[serde(default)]
-    pub users: Option<String>,
-    /// What an acknowledgement of these clients' messages promises.
-    #[serde(default)]
-    pub promise: Option<Text<Promise>>,
-    /// What is done when the queue of one of these sessions is full.
-    #[serde(default)]
-    pub queue_policy: Option<Text<QueuePolicy>>,
-    /// In place of `session.deliver_rate_max`.
-    pub deliver_rate_max: Option<u32>,
-    /// In place of `session.deliver_bytes_rate_max`.
-    pub deliver_bytes_rate_max: Option<u64>,
+section! {
+    /// `[[sessions]]`
+    SessionRuleSection {
+        /// ClientId pattern; * matches any text
+        clients: Option<String>,
+        /// user name pattern; * matches any text
+        users: Option<String>,
+        /// durability level of these clients' publishes
+        promise: Option<Text<Promise>>,
+        /// overrides queue.policy for these clients
+        queue_policy: Option<Text<QueuePolicy>>,
+        /// overrides session.deliver_rate_max for these clients
+        deliver_rate_max: Option<u32>,
+        /// overrides session.deliver_bytes_rate_max for these clients
+        deliver_bytes_rate_max: Option<u64>,
+    }
 }
 
-/// `[[share_groups]]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ShareGroupSection {
-    /// The ShareName.
-    pub group: String,
-    /// The filter behind it; `None` is any.
-    #[serde(default)]
-    pub filter: Option<String>,
-    /// How the group chooses.
-    pub strategy: Text<ShareStrategy>,
+section! {
+    /// `[[share_groups]]`
+    ShareGroupSection {
+        /// ShareName
+        group: String => required,
+        /// topic filter of the group; any filter if not set
+        filter: Option<String>,
+        /// overrides shared.strategy
+        strategy: Text<ShareStrategy> = Text(ShareStrategy::LocalFirst) => required,
+    }
 }
 
 #[cfg(test)]

@@ -2,41 +2,28 @@
 
 use std::net::SocketAddr;
 
-use serde::{Deserialize, Serialize};
-
 use crate::check::wrong;
+use crate::keys::section;
 use crate::sections::{ClientCertificate, ListenerSection};
 use crate::{Config, ConfigError};
 
-/// Files for updates.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct FilesSection {
-    /// Where clients download them.
-    pub listen: Option<SocketAddr>,
-    /// Whether that is by HTTPS.
-    pub tls: bool,
-    /// The URL of the listener whose access settings apply.
-    pub listener: Option<String>,
-    /// Most connections.
-    pub connections_max: usize,
-    /// The size of the cache.
-    pub cache_bytes_max: u64,
-}
-
-impl Default for FilesSection {
-    fn default() -> Self {
-        Self::sized(false)
+section! {
+    /// Files for updates.
+    FilesSection(profile) {
+        /// IP address and port that serve GET /files/SHA256
+        listen: Option<SocketAddr>,
+        /// serve HTTPS, with the certificate and client CAs of [tls]
+        tls: bool,
+        /// URL of the listener whose authentication, permissions and mountpoint apply; required if listeners differ in those
+        listener: Option<String> => reloaded,
+        /// maximum connections, of which one address gets half; further ones wait
+        connections_max: usize = profile.pick(256, 4_096),
+        /// maximum size of cached chunks; it shrinks when the disk fills
+        cache_bytes_max: u64 = profile.pick(4 << 30, 32 << 30),
     }
 }
 
 impl FilesSection {
-    pub(crate) fn sized(is_large: bool) -> Self {
-        let (connections_max, cache_bytes_max) =
-            if is_large { (4_096, 32 << 30) } else { (256, 4 << 30) };
-        Self { listen: None, tls: false, listener: None, connections_max, cache_bytes_max }
-    }
-
     /// The listener whose access settings apply: the named one, or the first if all treat clients alike.
     #[must_use]
     pub fn listener_in<'a>(&self, config: &'a Config) -> Option<&'a ListenerSection> {

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::check::wrong;
-use crate::text::{Span, Text};
+use crate::keys::section;
+use crate::text::{Span, Text, secs};
 use crate::{Config, ConfigError, load};
 
 /// Keys that make a node what it is, and cannot be set through the mesh.
@@ -47,29 +48,30 @@ const DAY: Duration = Duration::from_secs(86_400);
 const TIMES: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(5)..=DAY.saturating_mul(3_650);
 
-/// Enrolment, grants and configuration through the mesh.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct FleetSection {
-    /// The token with which this node enrols.
-    pub join_token_file: Option<PathBuf>,
-    /// What happens to a violation of a grant.
-    pub grants: GrantMode,
-    /// Whether issuers may configure this node.
-    pub accept_config: bool,
-    /// How long a node may take to start and rejoin with a new configuration.
-    pub rejoin_timeout: Text<Span>,
-    /// Roadside units that an issuer lets restart at once.
-    pub restarts_max: u16,
-    /// The CA with which an issuer enrols nodes.
-    pub ca_dir: Option<PathBuf>,
-    pub ca_key_passphrase_file: Option<PathBuf>,
-    /// The validity of the certificates that it issues.
-    pub certificate_lifetime: Text<Span>,
-    /// How long after their expiry it renews them.
-    pub renew_expired_within: Text<Span>,
-    /// The public keys, in hexadecimal, whose programs this node takes from the mesh.
-    pub release_keys: Vec<String>,
+section! {
+    /// Enrolment, grants and configuration through the mesh.
+    FleetSection {
+        /// file with the token by which this node enrols at mesh.join
+        join_token_file: Option<PathBuf>,
+        /// what happens when a node exceeds its grant
+        grants: GrantMode = GrantMode::Count => reloaded,
+        /// apply configuration that comes through the mesh
+        accept_config: bool = true,
+        /// public keys whose signed programs this node takes through the mesh; not set through the mesh
+        release_keys: Vec<String>,
+        /// time to start and rejoin with a new configuration, after which the node goes back
+        rejoin_timeout: Text<Span> = secs(60) => reloaded,
+        /// roadside units that this issuer lets restart at once
+        restarts_max: u16 = 3 => reloaded,
+        /// directory with the ca.pem and ca.key by which this issuer enrols nodes
+        ca_dir: Option<PathBuf>,
+        /// file whose first line is the passphrase of ca.key
+        ca_key_passphrase_file: Option<PathBuf>,
+        /// validity of the certificates that it issues
+        certificate_lifetime: Text<Span> = Text(Span(90 * DAY)) => reloaded,
+        /// how long after their expiry it still renews them
+        renew_expired_within: Text<Span> = Text(Span(180 * DAY)) => reloaded,
+    }
 }
 
 /// What happens to a violation of a grant.
@@ -80,23 +82,6 @@ pub enum GrantMode {
     Count,
     /// It is also refused.
     Enforce,
-}
-
-impl Default for FleetSection {
-    fn default() -> Self {
-        Self {
-            join_token_file: None,
-            grants: GrantMode::Count,
-            accept_config: true,
-            rejoin_timeout: Text(Span(Duration::from_secs(60))),
-            restarts_max: 3,
-            ca_dir: None,
-            ca_key_passphrase_file: None,
-            certificate_lifetime: Text(Span(90 * DAY)),
-            renew_expired_within: Text(Span(180 * DAY)),
-            release_keys: Vec::new(),
-        }
-    }
 }
 
 pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {

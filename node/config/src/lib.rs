@@ -4,11 +4,9 @@
 //! overrides it, `--set section.key=VALUE` and the other options override both. An unknown key is
 //! an error that names the nearest known one; every error is one line.
 //!
-//! To add a key, give it a field in its section, a default in `profile`, and a row in `keys`.
-//! The row selects the spellings that `typed` accepts, and supplies the explanation for
-//! `verge check` and for the reference in the manual.
+//! To add a key, declare it in its `section!`, as `keys` describes.
 
-mod addresses;
+pub mod addresses;
 pub mod catalog;
 pub mod check;
 pub mod compare;

@@ -12,6 +12,7 @@ use verge_mqtt_proto::{TopicFilter, TopicName};
 use verge_v2x::tile::GEOHASH_LEVELS_MAX;
 
 use crate::check::wrong;
+use crate::keys::section;
 use crate::text::{Network, Text};
 use crate::{Config, ConfigError};
 
@@ -24,33 +25,26 @@ const PAYLOAD_BYTES_MAX: usize = 4_096;
 /// Longest name, and longest value of a line of an immediate forward.
 const TEXT_BYTES_MAX: usize = 64;
 
-/// `[[radios]]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RadioSection {
-    /// It is the client `radio:NAME`.
-    pub name: String,
-    /// Where its datagrams come.
-    #[serde(default)]
-    pub listen: Option<SocketAddr>,
-    /// Who may send them.
-    #[serde(default)]
-    pub from: Vec<Text<Network>>,
-    /// The size of the header before each message.
-    #[serde(default)]
-    pub skip_bytes: usize,
-    /// Where they are published.
-    #[serde(default)]
-    pub topic: Option<Text<RadioTopic>>,
-    /// Most datagrams a second.
-    #[serde(default = "constant::<5_000, _>")]
-    pub rate_max: u32,
-    /// Whether its DENMs raise warnings without a valid signature.
-    #[serde(default)]
-    pub trust_warnings: bool,
-    /// What it is sent.
-    #[serde(default)]
-    pub send: Vec<SendSection>,
+section! {
+    /// `[[radios]]`
+    RadioSection {
+        /// it publishes and subscribes as the client radio:NAME
+        name: String => required,
+        /// UDP address that the radio sends to
+        listen: Option<SocketAddr>,
+        /// addresses or networks whose datagrams are taken
+        from: Vec<Text<Network>>,
+        /// size of the radio's header before each message
+        skip_bytes: usize,
+        /// topic of its messages, with ${type}, ${station} and ${geohash:N}
+        topic: Option<Text<RadioTopic>>,
+        /// maximum datagrams a second
+        rate_max: u32 = 5_000,
+        /// its DENMs raise warnings without a valid signature; for a radio that verifies
+        trust_warnings: bool,
+        /// what the radio is sent: tables with filter, to and format
+        send: Vec<SendSection>,
+    }
 }
 
 /// `[[radios.send]]`

@@ -44,8 +44,8 @@ fn reference() -> String {
     };
     let header = "| Key | Default | Reload | Meaning |\n|---|---|---|---|";
     let (mut out, mut open) = (String::new(), "");
-    for (key, kind, meaning) in KEYS.iter() {
-        let (key, kind) = (key.as_str(), *kind);
+    for declared in KEYS.iter() {
+        let (key, kind, meaning) = (declared.name.as_str(), declared.kind, declared.explanation());
         if kind == Kind::Tables {
             open = key;
             let _ = writeln!(out, "\n### `[[{key}]]`\n\nA list of {meaning}.");
@@ -60,11 +60,11 @@ fn reference() -> String {
         let default = match key {
             "node.id" => "the host name".to_owned(),
             _ if keys::kind(parent).is_none() => by_role(key, kind),
-            _ if tables::sample(parent).get(name).is_some() => "required".to_owned(),
+            _ if declared.is_required => "required".to_owned(),
             _ => show(kind, &tables::complete(parent, tables::sample(parent)).unwrap()[name]),
         };
-        let reload = if keys::is_reloaded(key) { "yes" } else { "no" };
-        let meaning = keys::meaning(key).replace('*', "\\*").replace('$', "\\$");
+        let reload = if declared.is_reloaded { "yes" } else { "no" };
+        let meaning = meaning.replace('*', "\\*").replace('$', "\\$");
         let _ = writeln!(out, "| `{name}` | {default} | {reload} | {meaning} |");
     }
     out

@@ -1,5 +1,4 @@
-//! The sections of a configuration file and their types. Defaults by role are in `profile`, what
-//! each key means is in `keys`.
+//! The sections of a configuration file and their types. `keys` explains the declarations.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -11,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use verge_broker_types::options::{Copying, TakeoverWill, Unreachable};
 use verge_broker_types::queue::QueuePolicy;
 use verge_broker_types::scope::Scope;
+use verge_model::limits::MQTT_STRING_BYTES_MAX;
 use verge_model::wire::Scheme;
 use verge_model::{Class, LatLon, NodeId, Role};
 use verge_mqtt_proto::TopicFilter;
@@ -19,7 +19,7 @@ use verge_storage::Promise;
 use verge_storage_rocksdb::Profile;
 use verge_v2x::tile::Tile;
 
-pub use super::addresses::{AdminAccess, AdminSection, MeshSection};
+pub use super::addresses::{AdminSection, MeshSection};
 use super::dataflow::{
     BridgeSection, SchemaSection, SinkSection, SourceSection, ValidationSection, WebhookSection,
 };
@@ -30,146 +30,120 @@ pub use super::extensions::{
 pub use super::listeners::{CertificateSection, ClientCertificate, ListenerSection, TlsSection};
 use super::security::{AuthzSection, BackendSection, RevocationSection, SettingsSection};
 use super::text::{Span, SpanOrNever, Text};
+use crate::keys::{Kind, section};
+use crate::profile::MIB;
+use crate::text::{millis, never, secs};
 
-/// All settings of a node.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Config {
-    /// Who the node is.
-    pub node: NodeSection,
-    /// Where clients connect.
-    pub listeners: Vec<ListenerSection>,
-    /// Certificates of `tls://` and `wss://` listeners.
-    pub tls: TlsSection,
-    /// Who may connect.
-    pub auth: AuthSection,
-    /// What clients may publish and receive.
-    pub authz: AuthzSection,
-    /// The quotas of realms; the first that matches decides.
-    pub realms: Vec<verge_broker_types::options::RealmQuota>,
-    /// How revoked certificates are found.
-    pub revocation: RevocationSection,
-    /// Who may change replicated settings.
-    pub settings: SettingsSection,
-    /// Enrolment, grants and configuration through the mesh.
-    pub fleet: super::fleet::FleetSection,
-    /// Files for updates.
-    pub files: super::files::FilesSection,
-    /// Shadows and jobs.
-    pub things: super::things::ThingsSection,
-    /// What sessions are granted.
-    pub session: SessionSection,
-    /// What waits for a session.
-    pub queue: QueueSection,
-    /// Retained messages.
-    pub retained: RetainedSection,
-    /// Shared subscriptions.
-    pub shared: SharedSection,
-    /// What is promised to sessions by whose they are; the first that matches decides.
-    pub sessions: Vec<SessionRuleSection>,
-    /// Groups of shared subscriptions that choose otherwise; the first that names one decides.
-    pub share_groups: Vec<ShareGroupSection>,
-    /// Messages that are published later.
-    pub delayed: DelayedSection,
-    /// The node's state as topics.
-    pub sys: SysSection,
-    /// What clients do as messages.
-    pub events: EventsSection,
-    /// Counts of single topics.
-    pub topic_metrics: TopicMetricsSection,
-    /// Topics and filters that become others; the first whose filter matches decides.
-    pub rewrite: Vec<RewriteSection>,
-    /// What every client is subscribed to at CONNECT.
-    pub auto_subscribe: Vec<AutoSubscribeSection>,
-    /// How sessions move between nodes.
-    pub handover: HandoverSection,
-    /// Which clients are sent to a nearer node.
-    pub steering: SteeringSection,
-    /// Links to other nodes.
-    pub mesh: MeshSection,
-    /// What the disk promises.
-    pub storage: StorageSection,
-    /// Rules by topic; the first that matches decides.
-    pub topics: Vec<TopicSection>,
-    /// SQL rules.
-    pub rules: Vec<RuleSpec>,
-    /// Protobuf schemas.
-    pub schemas: Vec<SchemaSection>,
-    /// Payload types that topics require.
-    pub validations: Vec<ValidationSection>,
-    /// HTTP services that rules send rows to.
-    pub webhooks: Vec<WebhookSection>,
-    /// Connections to other brokers.
-    pub bridges: Vec<BridgeSection>,
-    /// Where the rows of rules go; read by `verge-cloud` only.
-    pub sinks: Vec<SinkSection>,
-    /// Kafka topics whose records become messages; read by `verge-cloud` only.
-    pub sources: Vec<SourceSection>,
-    /// What goes to the cloud tier.
-    pub uplink: UplinkSection,
-    /// The cloud tier's tables; read by `verge-cloud` only.
-    pub lake: LakeSection,
-    /// The admin API.
-    pub admin: AdminSection,
-    pub log: LogSection,
-    /// Where spans go.
-    pub traces: TracesSection,
-    /// ETSI messages.
-    pub v2x: super::v2x::V2xSection,
-    /// Who raises warnings.
-    pub warnings: super::v2x::WarningsSection,
-    /// Signatures of ETSI messages.
-    pub signatures: super::v2x::SignaturesSection,
-    /// How the node goes down.
-    pub shutdown: ShutdownSection,
-    /// The node's V2X radios.
-    pub radios: Vec<super::radios::RadioSection>,
-    /// How often usage is reported.
-    pub usage: super::usage::UsageSection,
-    /// Where each key was set, unless it has its default.
-    #[serde(skip)]
-    pub origins: std::collections::BTreeMap<String, crate::Source>,
+section! {
+    /// All settings of a node.
+    Config(profile) {
+        node: NodeSection = NodeSection::of(profile),
+        /// client listeners
+        listeners: Vec<ListenerSection> = profile.listeners() => reloaded,
+        tls: TlsSection => reloaded,
+        auth: AuthSection,
+        authz: AuthzSection => reloaded,
+        /// quotas of realms at this node; the first match applies
+        realms: Vec<verge_broker_types::options::RealmQuota> => reloaded,
+        usage: super::usage::UsageSection,
+        revocation: RevocationSection,
+        settings: SettingsSection,
+        fleet: super::fleet::FleetSection,
+        files: super::files::FilesSection = super::files::FilesSection::of(profile),
+        things: super::things::ThingsSection,
+        session: SessionSection = SessionSection::of(profile),
+        queue: QueueSection = QueueSection::of(profile),
+        retained: RetainedSection = RetainedSection::of(profile),
+        shared: SharedSection,
+        delayed: DelayedSection = DelayedSection::of(profile),
+        sys: SysSection,
+        events: EventsSection,
+        topic_metrics: TopicMetricsSection,
+        /// topic rewrite rules; the first matching filter applies
+        rewrite: Vec<RewriteSection>,
+        /// subscriptions added to every client at CONNECT
+        auto_subscribe: Vec<AutoSubscribeSection>,
+        /// per-client overrides; the first match applies, and topic rules take precedence
+        sessions: Vec<SessionRuleSection>,
+        /// per-group strategies for shared subscriptions; the first match applies
+        share_groups: Vec<ShareGroupSection>,
+        handover: HandoverSection = HandoverSection::of(profile),
+        steering: SteeringSection,
+        mesh: MeshSection = MeshSection::of(profile),
+        storage: StorageSection = StorageSection::of(profile),
+        /// per-topic rules; the first match applies
+        topics: Vec<TopicSection> => reloaded,
+        uplink: UplinkSection,
+        lake: LakeSection,
+        admin: AdminSection,
+        log: LogSection,
+        traces: TracesSection,
+        v2x: super::v2x::V2xSection,
+        /// roadside radios, which exchange V2X messages with this node over UDP
+        radios: Vec<super::radios::RadioSection>,
+        warnings: super::v2x::WarningsSection,
+        signatures: super::v2x::SignaturesSection,
+        shutdown: ShutdownSection,
+        /// SQL rules
+        rules: Vec<RuleSpec> => reloaded,
+        /// schemas of payloads
+        schemas: Vec<SchemaSection>,
+        /// payload types that topics require
+        validations: Vec<ValidationSection>,
+        /// HTTP services that rules send rows to
+        webhooks: Vec<WebhookSection>,
+        /// connections to other MQTT brokers
+        bridges: Vec<BridgeSection>,
+        /// systems that verge-cloud writes the rows of rules to
+        sinks: Vec<SinkSection>,
+        /// Kafka topics whose records verge-cloud publishes as messages
+        sources: Vec<SourceSection>,
+        /// Where each key was set, unless it has its default.
+        #[serde(skip)]
+        origins: std::collections::BTreeMap<String, crate::Source>,
+    }
 }
 
-/// `[node]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct NodeSection {
-    /// The node's name in the mesh.
-    pub id: NodeId,
-    /// Its profile of defaults.
-    pub role: Role,
-    pub region: String,
-    /// Where it stands.
-    pub position: Option<Text<LatLon>>,
-    /// Where it keeps what it keeps.
-    pub data_dir: PathBuf,
-    /// Shard threads; 0 is one per core.
-    pub shards: u16,
-    /// The ceiling of resident memory, in bytes; 0 is three quarters of the machine's.
-    pub memory_bytes_max: u64,
+section! {
+    /// `[node]`
+    NodeSection(profile) {
+        /// node name in the mesh and in its certificate
+        id: NodeId = profile.id.clone(),
+        /// profile that supplies the defaults
+        role: Role = profile.role,
+        /// nodes of one region share routes and sessions
+        region: String = "default".into(),
+        /// node location as "LAT,LON", for steering and radius scopes
+        position: Option<Text<LatLon>>,
+        /// directory for all persistent state
+        data_dir: PathBuf = "./verge-data".into(),
+        /// threads that serve clients; 0 uses all cores but one
+        shards: u16,
+        /// resident memory limit, near which clients are refused; 0 is 3/4 of the machine's memory
+        memory_bytes_max: u64,
+    }
 }
 
-/// `[auth]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct AuthSection {
-    /// Who may connect without credentials.
-    pub allow_anonymous: Anonymous,
-    /// Users with passwords, made by `verge passwd`.
-    pub users_file: Option<PathBuf>,
-    /// Authenticators, in order.
-    pub chain: Vec<BackendSection>,
-    /// Most connections of one client within `flapping_window`; 0 for any.
-    pub flapping_connects_max: u32,
-    /// The time within which connections are counted.
-    pub flapping_window: Text<Span>,
-    /// How long a client that connects more often is banned.
-    pub flapping_ban: Text<Span>,
-    /// The longest delay of a login after failed ones from its address.
-    pub failure_delay_max: Text<Span>,
-    /// A leaf keeps their built-in users although none of them has connected there.
-    pub pinned_roles: Vec<String>,
+section! {
+    /// `[auth]`
+    AuthSection {
+        /// which clients may connect without credentials
+        allow_anonymous: Anonymous = Anonymous::Loopback => reloaded,
+        /// password file, written by `verge passwd FILE USER` or by Mosquitto
+        users_file: Option<PathBuf>,
+        /// maximum connections of one client within flapping_window before it is banned; 0 is unlimited
+        flapping_connects_max: u32 => reloaded,
+        /// time within which those connections are counted
+        flapping_window: Text<Span> = secs(60) => reloaded,
+        /// how long such a client is banned at this node
+        flapping_ban: Text<Span> = secs(300) => reloaded,
+        /// longest delay of a login after failed ones from its address; 0s turns delays off
+        failure_delay_max: Text<Span> = secs(1),
+        /// roles whose built-in users a leaf keeps for use behind a cut
+        pinned_roles: Vec<String>,
+        /// authenticators; each allows, denies or passes to the next
+        chain: Vec<BackendSection> => reloaded,
+    }
 }
 
 /// Who may connect without credentials.
@@ -196,66 +170,66 @@ impl Anonymous {
     }
 }
 
-/// `[session]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SessionSection {
-    /// Longest Session Expiry Interval granted.
-    pub expiry_max: Text<SpanOrNever>,
-    /// How long a 3.1.1 session with Clean Session 0 outlives its connection.
-    pub v3_expiry: Text<SpanOrNever>,
-    /// How long a session without a connection stays in memory.
-    pub park_after: Text<Span>,
-    /// How many nodes have each session.
-    pub copies: u8,
-    /// When what is in a second copy counts as kept.
-    pub copies_promise: CopiesPromise,
-    /// Receive Maximum granted.
-    pub receive_maximum: u16,
-    /// Most messages in flight to a client. One that is slow to acknowledge has fewer.
-    pub inflight_max: u16,
-    /// Topic Alias Maximum granted.
-    pub topic_alias_maximum: u16,
-    /// Most topic aliases set towards a client.
-    pub topic_alias_maximum_out: u16,
-    /// Longest keep alive granted.
-    pub keep_alive_max: Text<Span>,
-    /// Largest packet taken.
-    pub packet_bytes_max: usize,
-    /// How long a connection may take for its CONNECT.
-    pub connect_timeout: Text<Span>,
-    /// Longest ClientId taken.
-    pub client_id_bytes_max: usize,
-    /// Most subscriptions of a session.
-    pub subscriptions_max: usize,
-    /// Highest QoS granted.
-    pub qos_max: u8,
-    /// Whether messages may be retained.
-    pub retain_available: bool,
-    /// Whether filters may have wildcards.
-    pub wildcard_subscription_available: bool,
-    /// Whether subscriptions may have identifiers.
-    pub subscription_identifier_available: bool,
-    /// Whether subscriptions may be shared.
-    pub shared_subscription_available: bool,
-    /// Basis of response topics.
-    pub response_information: Option<String>,
-    /// Whether a payload that says it is UTF-8 must be.
-    pub payload_format_checked: bool,
-    /// Most messages a client may publish in a second.
-    pub publish_rate_max: u32,
-    /// Most bytes a client may publish in a second.
-    pub publish_bytes_rate_max: u64,
-    /// The most to which the Keep Alive of an open connection can be set. It cannot be if this is zero.
-    pub keep_alive_set_max: Text<Span>,
-    /// Whether a `?` in a filter begins an expression.
-    pub subscription_filters: bool,
-    /// What becomes of a filter for something that Verge does not have.
-    pub unsupported_filters: crate::subscribers::UnsupportedFilters,
-    /// Messages a second to a session; 0 is unlimited.
-    pub deliver_rate_max: u32,
-    /// The same for their bytes.
-    pub deliver_bytes_rate_max: u64,
+section! {
+    /// `[session]`
+    SessionSection(profile) {
+        /// maximum Session Expiry Interval granted, or never
+        expiry_max: Text<SpanOrNever> = never() => reloaded,
+        /// expiry of a persistent MQTT 3.1.1 session, or never
+        v3_expiry: Text<SpanOrNever> = never() => reloaded,
+        /// how long an offline session stays in memory
+        park_after: Text<Span> = secs(5),
+        /// nodes that store each session: 1, or 2 for a replica in the region; must match on all nodes
+        copies: u8 = 1,
+        /// available replicates in the background; strict acknowledges after the replica is written
+        copies_promise: CopiesPromise = CopiesPromise::Available,
+        /// maximum unacknowledged publishes from a client
+        receive_maximum: u16 = 256 => reloaded,
+        /// maximum unacknowledged messages to a client; 64 if it takes over 20 ms to acknowledge
+        inflight_max: u16 = 4_096 => reloaded,
+        /// maximum topic aliases from a client
+        topic_alias_maximum: u16 = 32 => reloaded,
+        /// maximum topic aliases to a client that accepts them; 0 disables them
+        topic_alias_maximum_out: u16 = 32 => reloaded,
+        /// maximum Keep Alive granted
+        keep_alive_max: Text<Span> = secs(1_200) => reloaded,
+        /// maximum Keep Alive that $SETOPTS/ or the API sets on an open connection; 0s disables both
+        keep_alive_set_max: Text<Span> = secs(0),
+        /// maximum packet size from a client
+        packet_bytes_max: usize = MIB => reloaded,
+        /// time a new connection has to send CONNECT
+        connect_timeout: Text<Span> = secs(10),
+        /// maximum ClientId length; a longer one gets 0x85
+        client_id_bytes_max: usize = MQTT_STRING_BYTES_MAX => reloaded,
+        /// maximum subscriptions per session; more get 0x97
+        subscriptions_max: usize = profile.pick(10_000, 100_000) => reloaded,
+        /// maximum QoS granted
+        qos_max: u8 = 2,
+        /// allow retained messages
+        retain_available: bool = true,
+        /// allow + and # in filters
+        wildcard_subscription_available: bool = true,
+        /// allow Subscription Identifiers
+        subscription_identifier_available: bool = true,
+        /// allow shared subscriptions
+        shared_subscription_available: bool = true,
+        /// response topic prefix, sent to clients that request it
+        response_information: Option<String>,
+        /// validate payloads that are marked as UTF-8
+        payload_format_checked: bool,
+        /// maximum messages per second from a client; 0 is unlimited
+        publish_rate_max: u32 => reloaded,
+        /// maximum bytes per second from a client; 0 is unlimited
+        publish_bytes_rate_max: u64 => reloaded,
+        /// maximum messages per second to a session; beyond it QoS 0 is dropped and the rest waits; 0 is unlimited
+        deliver_rate_max: u32 => reloaded,
+        /// the same for the bytes of their topics, payloads and properties
+        deliver_bytes_rate_max: u64 => reloaded,
+        /// read ?KEY=VALUE after a topic filter as a test of user properties
+        subscription_filters: bool => reloaded,
+        /// what to do with EMQX's $stream/, $s/, $q/ and $file-response/
+        unsupported_filters: crate::subscribers::UnsupportedFilters => reloaded,
+    }
 }
 
 /// What acknowledgements say of second copies.
@@ -287,78 +261,80 @@ impl SessionSection {
     }
 }
 
-/// `[queue]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct QueueSection {
-    /// Most messages owed to a session; 0 is unlimited.
-    pub messages_max: usize,
-    /// Most bytes owed to a session; 0 is unlimited.
-    pub bytes_max: usize,
-    /// What is done when a bound is reached.
-    pub policy: Text<QueuePolicy>,
-    /// How long a message may wait.
-    pub age_max: Text<SpanOrNever>,
-    /// Bytes in a connection's output above which its queue waits.
-    pub output_bytes_high: usize,
-    /// How long publishers wait for a subscriber whose queue is half full.
-    pub publisher_hold_max: Text<Span>,
-    /// Bytes in the outputs of all connections together; from half of it on, each may hold little.
-    pub output_bytes_total: usize,
+section! {
+    /// `[queue]`
+    QueueSection(profile) {
+        /// maximum messages queued for a session that is absent or stuck; 0 is unlimited
+        messages_max: usize => reloaded,
+        /// maximum bytes queued for such a session; 0 is as many as the disk has room for
+        bytes_max: usize => reloaded,
+        /// a full queue drops the new message, drops the oldest of the lowest class, or rejects with 0x97
+        policy: Text<QueuePolicy> = Text(QueuePolicy::DropNewest) => reloaded,
+        /// maximum age of a queued message since it was accepted, or never
+        age_max: Text<SpanOrNever> = never() => reloaded,
+        /// unsent bytes per connection at which delivery from its queue pauses
+        output_bytes_high: usize = profile.pick(MIB, 4 * MIB) => reloaded,
+        /// how long publishers wait for a subscriber that makes no room in a half-full queue; 0s disables backpressure
+        publisher_hold_max: Text<Span> = secs(1) => reloaded,
+        /// unsent bytes of all connections; the per-connection limit shrinks near it
+        output_bytes_total: usize = profile.pick(32 * MIB, 512 * MIB) => reloaded,
+    }
 }
 
-/// `[handover]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct HandoverSection {
-    /// How long homes are asked who owns a session.
-    pub lookup: Text<Span>,
-    /// How long new messages wait for older ones.
-    pub hold: Text<Span>,
-    /// How long a CONNECT waits for an old owner.
-    pub unreachable_wait: Text<Span>,
-    /// What becomes of it then.
-    pub unreachable: Unreachable,
-    /// How long an old owner keeps its routes.
-    pub linger: Text<Span>,
-    /// Most imports at once.
-    pub imports_max: usize,
-    /// Whether the Will of a connection that another node takes over is published.
-    pub will: TakeoverWill,
-    /// How long QoS 2 messages that are in doubt wait for a silent node.
-    pub doubt_max: Text<Span>,
+section! {
+    /// `[handover]`
+    HandoverSection(profile) {
+        /// timeout for finding the node that owns a session
+        lookup: Text<Span> = millis(300),
+        /// how long new messages of a client that moved wait for earlier ones
+        hold: Text<Span> = secs(2),
+        /// how long a CONNECT waits for its previous owner; for a silent one only if above 2s
+        unreachable_wait: Text<Span> = secs(2),
+        /// after that wait: serve with the known subscriptions, start a new session, or refuse
+        unreachable: Unreachable = Unreachable::Wait,
+        /// how long QoS 2 messages that may have been completed at a silent node wait for it
+        doubt_max: Text<Span> = Text(Span(verge_broker_types::options::DOUBT_MAX)),
+        /// minimum time the previous owner accepts late messages
+        linger: Text<Span> = secs(30),
+        /// maximum concurrent incoming handovers
+        imports_max: usize = profile.pick(1_024, 4_096),
+        /// whether a takeover by another node publishes the old connection's Will
+        will: TakeoverWill = TakeoverWill::Suppress,
+    }
 }
 
-/// `[steering]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SteeringSection {
-    /// Whether clients that ask for it are sent to the node they are nearest to.
-    pub enabled: bool,
-    /// By how many metres that node must be nearer.
-    pub margin_m: u32,
-    /// For how long it must have been.
-    pub dwell: Text<Span>,
-    /// How long a client that came back is left alone.
-    pub rest: Text<Span>,
+section! {
+    /// `[steering]`
+    SteeringSection {
+        /// redirect clients that opt in to the nearest node
+        enabled: bool,
+        /// metres by which the other node must be nearer
+        margin_m: u32 = 50,
+        /// how long the other node must stay nearer
+        dwell: Text<Span> = secs(2),
+        /// how long a client that returns is not redirected again
+        rest: Text<Span> = secs(60),
+    }
 }
 
-/// `[storage]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct StorageSection {
-    /// What an acknowledgement promises, unless a listener says otherwise.
-    pub promise: Text<Promise>,
-    /// What kind of disk the data directory is on.
-    pub profile: Text<DiskProfile>,
-    /// How long a write for `telemetry` or `bulk` may wait for others; `None` is not at all.
-    pub gather: Option<Text<Span>>,
-    /// Memory for reading.
-    pub cache_bytes: usize,
-    /// Memory for writing.
-    pub write_buffer_bytes: usize,
-    /// Free bytes below which messages that must be stored are refused; 0 is never.
-    pub reserve_bytes: u64,
+section! {
+    /// `[storage]`
+    StorageSection(profile) {
+        /// durability level of acknowledgements: buffered survives a process crash, synced a power loss
+        promise: Text<Promise> = Text(Promise::Synced),
+        /// disk type to tune for; flash limits wear on eMMC and SD cards
+        profile: Text<DiskProfile> = Text(profile.disk()),
+        /// longest wait of telemetry and bulk messages for a shared commit
+        gather: Option<Text<Span>> = Some(millis(10)),
+        /// read cache size
+        cache_bytes: usize = profile.pick(16 * MIB, 256 * MIB),
+        // A message that is completed while it is in memory is never written to a file.
+        /// write buffer size
+        write_buffer_bytes: usize = profile.pick(48 * MIB, 128 * MIB),
+        // What is in memory becomes files once more, and compactions need as much again.
+        /// free disk space below which messages that need storing are refused; 0 disables the check
+        reserve_bytes: u64 = profile.pick(64 * MIB, 512 * MIB) as u64,
+    }
 }
 
 /// What kind of disk the data directory is on.
@@ -430,89 +406,84 @@ impl StorageSection {
     }
 }
 
-/// `[[topics]]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TopicSection {
-    /// Which topics.
-    pub filter: String,
-    /// Priority of their messages.
-    #[serde(default)]
-    pub class: Option<Class>,
-    /// How far their messages go.
-    #[serde(default)]
-    pub scope: Option<Scope>,
-    /// What an acknowledgement of theirs promises; `None` takes the listener's.
-    #[serde(default)]
-    pub promise: Option<Text<Promise>>,
-    /// What is done with them when a queue is full; `None` takes the session's.
-    #[serde(default)]
-    pub queue_policy: Option<Text<QueuePolicy>>,
-    /// The levels that give its messages their place.
-    #[serde(default)]
-    pub tile: Option<Text<Tile>>,
+section! {
+    /// `[[topics]]`
+    TopicSection {
+        /// topics that the rule applies to
+        filter: String => required,
+        /// priority class
+        class: Option<Class>,
+        /// how far messages travel: node, region, mesh or radius:METRES
+        scope: Option<Scope>,
+        /// levels that give a message its place, as in "geohash:3-9" or "quadkey:6-"
+        tile: Option<Text<Tile>> => restart,
+        /// overrides the listener's durability level
+        promise: Option<Text<Promise>>,
+        /// overrides the session's queue policy
+        queue_policy: Option<Text<QueuePolicy>>,
+    }
 }
 
-/// `[uplink]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct UplinkSection {
-    /// Filters of publications that go to the cloud tier.
-    pub select: Vec<String>,
-    /// Most rows of one batch.
-    pub batch_rows_max: usize,
-    /// Most bytes of one batch, before compression.
-    pub batch_bytes_max: usize,
-    /// How long rows wait for a fuller batch.
-    pub linger: Text<Span>,
-    /// Most bytes of rows that wait for one sink, webhook or bridge.
-    pub backlog_bytes_max: usize,
-    /// Whether all processes of the cloud tier write one lake, so that one acknowledgement is enough.
-    pub shared_lake: bool,
-    /// How long a node keeps the rows that it has sent to the lake or a sink.
-    pub keep_sent: Text<Span>,
+section! {
+    /// `[uplink]`
+    UplinkSection {
+        /// topic filters whose messages go to the cloud tier
+        select: Vec<String>,
+        /// maximum rows per batch
+        batch_rows_max: usize = 4_096,
+        /// maximum bytes per batch, before compression
+        batch_bytes_max: usize = MIB,
+        /// maximum bytes that wait for one sink, webhook or bridge; beyond it the oldest rows are dropped; 0 is unlimited
+        backlog_bytes_max: usize,
+        /// how long rows that were sent to the lake or a sink are kept, for a store that loses them
+        keep_sent: Text<Span> = secs(3_600),
+        /// all verge-cloud processes write one lake, so rows wait for no process that is down
+        shared_lake: bool,
+        /// how long rows wait for a batch to fill
+        linger: Text<Span> = millis(200),
+    }
 }
 
-/// `[lake]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct LakeSection {
-    /// Directory of the tables.
-    pub dir: String,
-    /// How long batches are gathered for one commit.
-    pub commit_interval: Text<Span>,
-    /// Rows with which a commit does not wait longer.
-    pub commit_rows_max: usize,
-    /// Age after which rows are deleted.
-    pub retention: Text<SpanOrNever>,
-    /// How long a replaced data file stays for readers.
-    pub vacuum_after: Text<Span>,
-    /// How long old Delta log entries stay.
-    pub log_retention: Text<Span>,
-    /// How often compaction, vacuum and log trimming are considered.
-    pub upkeep_interval: Text<Span>,
-    /// `[[lake.tables]]`
-    pub tables: Vec<crate::dataflow::TableSection>,
+section! {
+    /// `[lake]`
+    LakeSection {
+        /// directory or s3://bucket/prefix of the cloud tier's tables
+        dir: String = "./verge-lake".into(),
+        /// how long batches are collected for one commit
+        commit_interval: Text<Span> = secs(1) => reloaded,
+        /// row count that triggers a commit early
+        commit_rows_max: usize = 100_000 => reloaded,
+        /// age after which rows are deleted, or never
+        retention: Text<SpanOrNever> = never() => reloaded,
+        /// how long a replaced data file stays for readers
+        vacuum_after: Text<Span> = secs(3_600) => reloaded,
+        /// how long old Delta log entries stay
+        log_retention: Text<Span> = secs(3_600) => reloaded,
+        /// interval between checks for compaction, vacuum and log trimming
+        upkeep_interval: Text<Span> = secs(10) => reloaded,
+        /// tables with a retention of their own
+        tables: Vec<crate::dataflow::TableSection> => reloaded,
+    }
 }
 
-/// `[log]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct LogSection {
-    /// How lines look.
-    pub format: LogFormat,
-    /// A level, or directives such as `info,verge=debug`.
-    pub level: String,
+section! {
+    /// `[log]`
+    LogSection {
+        /// log line format
+        format: LogFormat = LogFormat::Text,
+        /// log level, or per-module directives such as info,verge=debug
+        level: String = "info".into() => reloaded like(Kind::Choice(&["error", "warn", "info", "debug", "trace", "off"])),
+    }
 }
 
-/// `[traces]`
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TracesSection {
-    /// The OTLP/HTTP collector. Without one no spans are recorded.
-    pub otlp_url: Option<String>,
-    /// Its authorities.
-    pub ca_file: Option<PathBuf>,
+section! {
+    /// `[traces]`
+    TracesSection {
+        /// OTLP/HTTP collector for the spans of messages with a traceparent
+        otlp_url: Option<String>,
+        /// CA certificates of the collector, in place of the system's
+        ca_file: Option<PathBuf>,
+    }
 }
 
 /// How log lines look.
@@ -525,16 +496,16 @@ pub enum LogFormat {
     Json,
 }
 
-/// `[shutdown]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ShutdownSection {
-    /// Longest time from the signal to the end.
-    pub deadline: Text<Span>,
-    /// Where clients are sent.
-    pub server_reference: Option<String>,
-    /// Which clients are told that the node stops.
-    pub redirect: crate::vehicles::Redirect,
+section! {
+    /// `[shutdown]`
+    ShutdownSection {
+        /// maximum time from SIGTERM to exit
+        deadline: Text<Span> = secs(10),
+        /// which clients get a DISCONNECT or CONNACK at shutdown; the others are just closed; auto is all only with server_reference
+        redirect: crate::vehicles::Redirect,
+        /// Server Reference sent to clients at shutdown, as "HOST:PORT"
+        server_reference: Option<String>,
+    }
 }
 
 #[cfg(test)]

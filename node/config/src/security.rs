@@ -2,11 +2,9 @@
 //! the credentials of `[admin]`.
 
 mod check;
-mod keys;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -15,26 +13,34 @@ use verge_access::hash::{Algorithm, SaltPosition, Scheme};
 use verge_connect::Server;
 use verge_model::NodeId;
 
+use self::BackendKind::{
+    Builtin, Certificate, File, Http, Jwt, Ldap, Mysql, PasswordFile, Postgres, Redis,
+};
 pub(crate) use self::check::check;
-pub(crate) use self::keys::{BACKEND_LISTS, backend_keys};
 use super::text::{Span, Text};
+use crate::keys::{Kind, section};
+use crate::text::secs;
+
+const REMOTE: &[BackendKind] = &[Http, Postgres, Mysql, Redis, Ldap];
+const WITH_SECRET: &[BackendKind] = &[Jwt, Http, Postgres, Mysql, Redis, Ldap];
+const WITH_CA: &[BackendKind] = &[Certificate, Jwt, Http, Postgres, Mysql, Redis, Ldap];
+const DATABASE: &[BackendKind] = &[Postgres, Mysql, Redis];
 use crate::sections::{Anonymous, ClientCertificate, Config, ListenerSection};
 
-/// `[authz]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct AuthzSection {
-    /// An ACL file that is asked before `sources`.
-    pub acl_file: Option<PathBuf>,
-    /// The decision if no source has one.
-    pub no_match: Option<Permission>,
-    /// What a denied PUBLISH or SUBSCRIBE causes.
-    pub deny_action: DenyAction,
-    /// Whether a retained message is withheld once the ACL files deny its publisher.
-    #[serde(default)]
-    pub check_retain_source: bool,
-    /// Further sources, in order.
-    pub sources: Vec<BackendSection>,
+section! {
+    /// `[authz]`
+    AuthzSection {
+        /// ACL file of Verge, Mosquitto or EMQX; asked before authz.sources
+        acl_file: Option<PathBuf>,
+        /// decision if no rule applies; if not set, deny once any source exists
+        no_match: Option<Permission>,
+        /// whether a denied PUBLISH or SUBSCRIBE also ends the connection
+        deny_action: DenyAction = DenyAction::Ignore,
+        /// withhold a retained message once the ACL files deny its publisher
+        check_retain_source: bool,
+        /// authorisation sources; the first rule that applies decides
+        sources: Vec<BackendSection>,
+    }
 }
 
 /// What a denied PUBLISH or SUBSCRIBE causes.
@@ -47,53 +53,94 @@ pub enum DenyAction {
     Disconnect,
 }
 
-/// An entry of `[[auth.chain]]` or `[[authz.sources]]`. Its type selects the keys that apply, and
-/// the table of keys explains each.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct BackendSection {
-    #[serde(rename = "type")]
-    pub kind: BackendKind,
-    pub name: Option<String>,
-    pub roles: Vec<String>,
-    pub realm: Option<String>,
-    pub path: Option<PathBuf>,
-    pub field: CertificateField,
-    pub user_id_type: UserIdType,
-    pub secret_file: Option<PathBuf>,
-    pub secret_env: Option<String>,
-    pub secret_base64: bool,
-    pub public_key_file: Option<PathBuf>,
-    pub jwks_url: Option<String>,
-    pub jwks_refresh: Text<Span>,
-    pub from: TokenPlace,
-    pub identity_claim: String,
-    pub acl_claim: String,
-    pub roles_claim: String,
-    pub verify_claims: BTreeMap<String, String>,
-    pub audience: Vec<String>,
-    pub leeway: Option<Text<Span>>,
-    pub name_field: Option<String>,
-    pub url: Option<String>,
-    pub ca_file: Option<PathBuf>,
-    pub method: HttpMethod,
-    pub headers: BTreeMap<String, String>,
-    pub body: BTreeMap<String, String>,
-    pub query: Option<String>,
-    pub hash: Algorithm,
-    pub salt_position: SaltPosition,
-    pub mac_fun: Algorithm,
-    pub iterations: u32,
-    pub bind_dn: Option<String>,
-    pub base_dn: Option<String>,
-    pub filter: String,
-    pub check_deliveries: bool,
-    pub pool_size: u16,
-    pub timeout: Text<Span>,
-    pub cache_ttl: Text<Span>,
-    pub cache_entries_max: usize,
-    pub offline_grace: Text<Span>,
-    pub on_failure: OnFailure,
+section! {
+    /// An entry of `[[auth.chain]]` or `[[authz.sources]]`. Its type selects the keys that apply, and
+    /// the table of keys explains each.
+    BackendSection {
+        /// type of the link
+        #[serde(rename = "type")]
+        kind: BackendKind = BackendKind::Builtin => required named("type") in_sources(&[], "type of the source") like_in_sources(Kind::Choice(&["file", "builtin", "http", "postgres", "mysql", "redis"])),
+        /// name in listeners, logs and metrics; defaults to the type
+        name: Option<String>,
+        /// roles of every client that this link allows
+        roles: Vec<String> => of_chain,
+        /// realm of every client that this link allows; defaults to the client's mountpoint
+        realm: Option<String> => of_chain,
+        /// password file of Verge or Mosquitto; defaults to auth.users_file
+        path: Option<PathBuf> => of_types(&[PasswordFile]) in_sources(&[File], "ACL file of Verge, Mosquitto or EMQX"),
+        /// part of the certificate that names the client
+        field: CertificateField = CertificateField::Cn => of_chain of_types(&[Certificate]),
+        /// field of CONNECT that names the user
+        user_id_type: UserIdType = UserIdType::Username => of_chain of_types(&[Builtin]),
+        /// file whose first line is the HMAC secret, the server's password, or the value of ${secret}
+        secret_file: Option<PathBuf> => of_types(WITH_SECRET),
+        /// environment variable that holds it instead
+        secret_env: Option<String> => of_types(WITH_SECRET),
+        /// the secret is in base64
+        secret_base64: bool => of_chain of_types(&[Jwt]),
+        /// public key or certificate of the issuer, in PEM
+        public_key_file: Option<PathBuf> => of_chain of_types(&[Jwt]),
+        /// URL of the issuer's key set
+        jwks_url: Option<String> => of_chain of_types(&[Jwt]),
+        /// interval between downloads of the key set; an unknown key causes one too
+        jwks_refresh: Text<Span> = secs(300) => of_chain of_types(&[Jwt]),
+        /// field of CONNECT that holds the token
+        from: TokenPlace = TokenPlace::Password => of_chain of_types(&[Jwt]),
+        /// claim that names the client; if empty, the User Name is trusted
+        identity_claim: String = "sub".into() => of_chain of_types(&[Jwt]),
+        /// claim with the client's rules
+        acl_claim: String = "acl".into() => of_chain of_types(&[Jwt]),
+        /// claim with the client's roles
+        roles_claim: String = "roles".into() => of_chain of_types(&[Jwt]),
+        /// claims that must have these values, with placeholders
+        verify_claims: BTreeMap<String, String> => of_chain of_types(&[Jwt]),
+        /// values of which a token's aud must have one, or * for any; if empty, a token with aud must name verge
+        audience: Vec<String> => of_chain of_types(&[Jwt]),
+        /// tolerance for nbf and exp; if not set, 60s for nbf and none for exp
+        leeway: Option<Text<Span>> => of_chain of_types(&[Jwt]),
+        /// column, attribute or response field with the client's stored name
+        name_field: Option<String> => of_chain of_types(REMOTE),
+        /// address of the server, without a password
+        url: Option<String> => of_types(REMOTE),
+        /// CA certificates of the server, in place of the system's, which makes a database connection use TLS; certificate: those among tls.client_ca whose clients it allows
+        ca_file: Option<PathBuf> => of_types(WITH_CA),
+        /// request method
+        method: HttpMethod = HttpMethod::Post => of_types(&[Http]),
+        /// request headers, with placeholders
+        headers: BTreeMap<String, String> => of_types(&[Http]),
+        /// fields of the request, with placeholders; by default the usual ones
+        body: BTreeMap<String, String> => of_types(&[Http]),
+        /// SQL query, or HMGET or HGETALL command, with placeholders
+        query: Option<String> => of_types(DATABASE),
+        /// algorithm of the stored passwords
+        hash: Algorithm = Scheme::default().algorithm => of_chain of_types(DATABASE),
+        /// place of the salt
+        salt_position: SaltPosition = Scheme::default().salt_position => of_chain of_types(DATABASE),
+        /// digest of pbkdf2
+        mac_fun: Algorithm = Scheme::default().mac_fun => of_chain of_types(DATABASE) like(Kind::Choice(&["md5", "sha", "sha224", "sha256", "sha384", "sha512"])),
+        /// iterations of pbkdf2
+        iterations: u32 = Scheme::default().iterations => of_chain of_types(DATABASE),
+        /// account that searches the directory; anonymous if not set
+        bind_dn: Option<String> => of_chain of_types(&[Ldap]),
+        /// where the search starts, with placeholders
+        base_dn: Option<String> => of_chain of_types(&[Ldap]),
+        /// search filter, with placeholders
+        filter: String = "(uid=${username})".into() => of_chain of_types(&[Ldap]),
+        /// also ask about each topic that a subscription delivers
+        check_deliveries: bool = true => of_sources of_types(&[Http]),
+        /// maximum concurrent requests
+        pool_size: u16 = 8 => of_types(REMOTE),
+        /// time for one request, including the wait for the pool
+        timeout: Text<Span> = secs(5) => of_types(WITH_SECRET),
+        /// how long a successful login, or a source's answer, is reused
+        cache_ttl: Text<Span> = secs(30) => of_types(REMOTE),
+        /// maximum answers kept for cache_ttl and offline_grace
+        cache_entries_max: usize = 10_000 => of_types(REMOTE),
+        /// age up to which an answer is reused while the server fails
+        offline_grace: Text<Span> = secs(0) => of_types(REMOTE),
+        /// whether a failure denies, or lets the next entry decide
+        on_failure: OnFailure = OnFailure::Deny => of_types(WITH_SECRET),
+    }
 }
 
 /// The type of an authenticator or of an authorisation source.
@@ -186,26 +233,26 @@ pub enum OnFailure {
     Pass,
 }
 
-/// `[revocation]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RevocationSection {
-    /// Where lists for client certificates are downloaded.
-    pub client_crl_urls: Vec<String>,
-    /// Where lists for mesh certificates are downloaded.
-    pub mesh_crl_urls: Vec<String>,
-    /// How often lists are downloaded and OCSP answers are renewed.
-    pub refresh: Text<Span>,
-    /// Whether an issuer's certificates are accepted while its lists are out of date.
-    pub stale_crl: Permission,
-    /// Whether a client is accepted while the issuer of its certificate has no list.
-    pub missing_crl: Permission,
-    /// Whether client certificates are checked by OCSP.
-    pub ocsp: OcspMode,
-    /// The responder for client certificates, in place of the one that each names.
-    pub ocsp_url: Option<String>,
-    /// The responder for the certificates of linked nodes.
-    pub mesh_ocsp_url: Option<String>,
+section! {
+    /// `[revocation]`
+    RevocationSection {
+        /// URLs of revocation lists for client certificates
+        client_crl_urls: Vec<String>,
+        /// URLs of revocation lists for mesh certificates
+        mesh_crl_urls: Vec<String>,
+        /// interval between downloads of each list, and between OCSP requests for one certificate
+        refresh: Text<Span> = secs(300),
+        /// whether a client is accepted while the issuer of its certificate has no list
+        missing_crl: Permission = Permission::Allow,
+        /// whether an issuer's other certificates are accepted while its lists are out of date
+        stale_crl: Permission = Permission::Allow,
+        /// OCSP for client certificates; hard also refuses those whose status is unknown
+        ocsp: OcspMode = OcspMode::Off,
+        /// OCSP responder for client certificates, in place of the one that each names
+        ocsp_url: Option<String>,
+        /// OCSP responder for the certificates of linked nodes
+        mesh_ocsp_url: Option<String>,
+    }
 }
 
 /// Whether client certificates are checked by OCSP.
@@ -220,12 +267,12 @@ pub enum OcspMode {
     Hard,
 }
 
-/// `[settings]`
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SettingsSection {
-    /// The nodes that may change replicated settings.
-    pub issuers: Vec<NodeId>,
+section! {
+    /// `[settings]`
+    SettingsSection {
+        /// nodes that may sign settings, grants and configuration; must match on all nodes
+        issuers: Vec<NodeId>,
+    }
 }
 
 /// What a caller of the admin API may do. Each role includes the ones before it.
@@ -240,28 +287,28 @@ pub enum AdminRole {
     Administrator,
 }
 
-/// `[[admin.api_keys]]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ApiKeySection {
-    /// Its name in the audit log.
-    pub name: String,
-    /// What it may do.
-    pub role: AdminRole,
-    /// A file whose first line is the secret.
-    pub secret_file: Option<PathBuf>,
-    /// An environment variable that holds the secret.
-    pub secret_env: Option<String>,
+section! {
+    /// `[[admin.api_keys]]`
+    ApiKeySection {
+        /// name in the audit log
+        name: String => required,
+        /// what the key may do
+        role: AdminRole = AdminRole::Viewer => required,
+        /// file whose first line is the secret, of at least 16 bytes
+        secret_file: Option<PathBuf>,
+        /// environment variable that holds it instead
+        secret_env: Option<String>,
+    }
 }
 
-/// `[[admin.operators]]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct OperatorSection {
-    /// A user of `admin.users_file`.
-    pub name: String,
-    /// What it may do.
-    pub role: AdminRole,
+section! {
+    /// `[[admin.operators]]`
+    OperatorSection {
+        /// user in admin.users_file
+        name: String => required,
+        /// what the operator may do
+        role: AdminRole = AdminRole::Viewer => required,
+    }
 }
 
 impl Config {
@@ -328,84 +375,4 @@ impl BackendKind {
             Self::Ldap => "ldap",
         }
     }
-}
-
-impl Default for BackendSection {
-    fn default() -> Self {
-        let scheme = Scheme::default();
-        Self {
-            kind: BackendKind::Builtin,
-            name: None,
-            roles: Vec::new(),
-            realm: None,
-            path: None,
-            field: CertificateField::Cn,
-            user_id_type: UserIdType::Username,
-            secret_file: None,
-            secret_env: None,
-            secret_base64: false,
-            public_key_file: None,
-            jwks_url: None,
-            jwks_refresh: secs(300),
-            from: TokenPlace::Password,
-            identity_claim: "sub".to_owned(),
-            acl_claim: "acl".to_owned(),
-            roles_claim: "roles".to_owned(),
-            verify_claims: BTreeMap::new(),
-            audience: Vec::new(),
-            leeway: None,
-            name_field: None,
-            url: None,
-            ca_file: None,
-            method: HttpMethod::Post,
-            headers: BTreeMap::new(),
-            body: BTreeMap::new(),
-            query: None,
-            hash: scheme.algorithm,
-            salt_position: scheme.salt_position,
-            mac_fun: scheme.mac_fun,
-            iterations: scheme.iterations,
-            bind_dn: None,
-            base_dn: None,
-            filter: "(uid=${username})".to_owned(),
-            check_deliveries: true,
-            pool_size: 8,
-            timeout: secs(5),
-            cache_ttl: secs(30),
-            cache_entries_max: 10_000,
-            offline_grace: secs(0),
-            on_failure: OnFailure::Deny,
-        }
-    }
-}
-
-impl Default for AuthzSection {
-    fn default() -> Self {
-        Self {
-            acl_file: None,
-            no_match: None,
-            deny_action: DenyAction::Ignore,
-            check_retain_source: false,
-            sources: Vec::new(),
-        }
-    }
-}
-
-impl Default for RevocationSection {
-    fn default() -> Self {
-        Self {
-            client_crl_urls: Vec::new(),
-            mesh_crl_urls: Vec::new(),
-            refresh: secs(300),
-            stale_crl: Permission::Allow,
-            missing_crl: Permission::Allow,
-            ocsp: OcspMode::Off,
-            ocsp_url: None,
-            mesh_ocsp_url: None,
-        }
-    }
-}
-
-fn secs(number: u64) -> Text<Span> {
-    Text(Span(Duration::from_secs(number)))
 }

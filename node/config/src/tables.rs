@@ -1,20 +1,9 @@
 //! Loads lists of tables, such as `[[listeners]]`. An error names the entry and its key.
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use verge_rules::RuleSpec;
 
-use super::dataflow::{
-    BridgeSection, SchemaSection, SinkSection, SourceSection, ValidationSection, WebhookSection,
-};
 use super::error::{ConfigError, Source};
 use super::load::{display, unknown};
-use super::sections::{
-    AutoSubscribeSection, CertificateSection, ListenerSection, RewriteSection, SessionRuleSection,
-    ShareGroupSection, TopicSection,
-};
-use super::security::{ApiKeySection, BackendSection, OperatorSection};
 use super::{keys, terminals, typed};
 
 /// The entries of `list` in the form that their type reads.
@@ -42,18 +31,24 @@ fn checked_entry(
         terminals::split_scheme(listener);
     }
     let Some(written) = entry.as_object() else {
-        return complete(list, entry.clone()).map_err(|_| {
-            // A piece of a list that is not TOML may hold a secret.
-            let is_piece = entry.as_str().is_some_and(|text| text.contains('='));
-            let shown = if is_piece { json!("…") } else { entry };
-            refused("", &shown, format!("expected a table: write [[{list}]] before each entry"))
-        });
+        // A piece of a list that is not TOML may hold a secret.
+        let is_piece = entry.as_str().is_some_and(|text| text.contains('='));
+        let shown = if is_piece { json!("…") } else { entry };
+        return Err(refused(
+            "",
+            &shown,
+            format!("expected a table: write [[{list}]] before each entry"),
+        ));
     };
     let mut fields = Map::new();
     for (name, written) in written {
         let key = format!("{list}.{name}");
         let Some(kind) = keys::kind(&key) else {
-            return Err(unknown(place.clone(), key, keys::fields(list)));
+            return Err(unknown(
+                place.clone(),
+                key,
+                keys::fields(list).map(|known| known.name.clone()).collect(),
+            ));
         };
         // In an entry that is otherwise valid, an error can only come from this field.
         let alone = |value: Value| {
@@ -68,62 +63,23 @@ fn checked_entry(
         }
         fields.insert(name.clone(), value);
     }
-    let required = sample(list);
-    let mut required = required.as_object().into_iter().flat_map(Map::keys);
-    if let Some(name) = required.find(|name| !fields.contains_key(name.as_str())) {
+    let required = keys::fields(list).filter(|key| key.is_required).map(keys::Key::short_name);
+    if let Some(name) = required.filter(|name| !fields.contains_key(*name)).min() {
         return Err(refused("", &entry, format!("missing key '{name}'")));
     }
     Ok(Value::Object(fields))
 }
 
-/// A valid entry of `list` with only the keys that have no default.
+/// The least entry that the type of `list` accepts. Only those of other crates lack some defaults.
 pub(crate) fn sample(list: &str) -> Value {
     match list {
-        "listeners" => json!({"url": "tcp://127.0.0.1:1883"}),
-        "tls.certificates" => json!({"names": [], "cert": "", "key": ""}),
-        "topics" => json!({"filter": "#"}),
-        "share_groups" => json!({"group": "g", "strategy": "local-first"}),
-        "rewrite" => json!({"action": "all", "filter": "#", "regex": "", "destination": ""}),
-        "auto_subscribe" => json!({"filter": "#"}),
-        "auth.chain" | "authz.sources" => json!({"type": "builtin"}),
-        "admin.api_keys" | "admin.operators" => json!({"name": "a", "role": "viewer"}),
         "rules" => json!({"id": "a", "sql": ""}),
-        "schemas" | "realms" | "radios" => json!({"name": "a"}),
-        "validations" => json!({"name": "a", "filter": "#", "schema": ""}),
-        "webhooks" | "bridges" => json!({"name": "a", "url": ""}),
-        "sinks" => json!({"name": "a", "type": "kafka"}),
-        "sources" => json!({"name": "a", "brokers": [], "topics": [], "bridge": ""}),
-        "lake.tables" => json!({"name": "messages", "retention": "never"}),
+        "realms" => json!({"name": "a"}),
         _ => json!({}),
     }
 }
 
 /// An entry of `list` with its defaults filled in, if its type accepts it.
 pub(crate) fn complete(list: &str, entry: Value) -> Result<Value, serde_json::Error> {
-    match list {
-        "listeners" => through::<ListenerSection>(entry),
-        "tls.certificates" => through::<CertificateSection>(entry),
-        "share_groups" => through::<ShareGroupSection>(entry),
-        "sessions" => through::<SessionRuleSection>(entry),
-        "rewrite" => through::<RewriteSection>(entry),
-        "auto_subscribe" => through::<AutoSubscribeSection>(entry),
-        "auth.chain" | "authz.sources" => through::<BackendSection>(entry),
-        "admin.api_keys" => through::<ApiKeySection>(entry),
-        "admin.operators" => through::<OperatorSection>(entry),
-        "realms" => through::<verge_broker_types::options::RealmQuota>(entry),
-        "radios" => through::<super::radios::RadioSection>(entry),
-        "rules" => through::<RuleSpec>(entry),
-        "schemas" => through::<SchemaSection>(entry),
-        "validations" => through::<ValidationSection>(entry),
-        "webhooks" => through::<WebhookSection>(entry),
-        "bridges" => through::<BridgeSection>(entry),
-        "sinks" => through::<SinkSection>(entry),
-        "sources" => through::<SourceSection>(entry),
-        "lake.tables" => through::<crate::dataflow::TableSection>(entry),
-        _ => through::<TopicSection>(entry),
-    }
-}
-
-fn through<T: DeserializeOwned + Serialize>(entry: Value) -> Result<Value, serde_json::Error> {
-    serde_json::to_value(serde_json::from_value::<T>(entry)?)
+    keys::find(list).and_then(|key| key.complete).expect("it is a list of tables")(entry)
 }

@@ -8,6 +8,7 @@ use verge_model::principal::is_valid_part;
 use verge_model::wire::Scheme;
 
 use crate::check::wrong;
+use crate::keys::section;
 use crate::sections::{Anonymous, ClientCertificate, ListenerSection};
 use crate::text::{Span, Text};
 use crate::{Config, ConfigError};
@@ -54,21 +55,22 @@ impl ListenerProtocol {
     }
 }
 
-/// The keys of `[[listeners]]` that concern terminals.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct TerminalKeys {
-    /// What its clients speak.
-    pub protocol: ListenerProtocol,
-    /// Whether a terminal is believed who it is.
-    pub trust_identity: bool,
-    /// Their realm; that of their authenticator, or the protocol's name, if `None`.
-    pub realm: Option<String>,
-    idle_max: Option<Text<Span>>,
-    /// Whether reports of GB/T 32960 are answered.
-    pub answer_reports: bool,
-    /// The registry of JT/T 808.
-    pub register_url: Option<String>,
+section! {
+    /// The keys of `[[listeners]]` that concern terminals.
+    TerminalKeys {
+        /// what its clients speak; a URL such as jt808://HOST:PORT or jt808+tls://HOST:PORT sets it
+        protocol: ListenerProtocol,
+        /// believe a terminal's VIN, IMEI or phone number without a certificate of that name
+        trust_identity: bool,
+        /// realm of its terminals; if not set, their authenticator's or the protocol's name
+        realm: Option<String>,
+        /// how long a terminal may be silent; 10m if not set
+        idle_max: Option<Text<Span>>,
+        /// answer the reports of GB/T 32960 once they are stored
+        answer_reports: bool,
+        /// HTTP service that gives terminals of JT/T 808 their codes
+        register_url: Option<String>,
+    }
 }
 
 impl TerminalKeys {

@@ -241,6 +241,18 @@ impl fmt::Display for Network {
     }
 }
 
+pub(crate) fn secs(number: u64) -> Text<Span> {
+    Text(Span(Duration::from_secs(number)))
+}
+
+pub(crate) fn millis(number: u64) -> Text<Span> {
+    Text(Span(Duration::from_millis(number)))
+}
+
+pub(crate) fn never() -> Text<SpanOrNever> {
+    Text(SpanOrNever(None))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,32 +1,19 @@
 //! The `[things]` section.
 
-use serde::{Deserialize, Serialize};
+use crate::keys::section;
 
-/// Shadows and jobs.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ThingsSection {
-    /// Whether the node serves `$aws/things/`.
-    pub enabled: bool,
-    /// Users that may use any thing.
-    pub backends: Vec<String>,
-    /// Roles that may.
-    pub backend_roles: Vec<String>,
-    /// A client's thing is its ClientId.
-    pub trust_client_id: bool,
-    /// The size of a roadside unit's cache.
-    pub cache_documents_max: u64,
-}
-
-impl Default for ThingsSection {
-    fn default() -> Self {
-        let (backends, backend_roles) = <_>::default();
-        Self {
-            enabled: false,
-            backends,
-            backend_roles,
-            trust_client_id: false,
-            cache_documents_max: 100_000,
-        }
+section! {
+    /// Shadows and jobs.
+    ThingsSection {
+        /// serve shadows and jobs under $aws/things/; set it at every node
+        enabled: bool,
+        /// users that may use the topics of any thing, each with its mountpoint
+        backends: Vec<String>,
+        /// roles that may do so
+        backend_roles: Vec<String>,
+        /// a client's thing is its ClientId, which it chooses, and not its verified name
+        trust_client_id: bool,
+        /// shadows and job executions that a roadside unit keeps; those in use or unsent stay beyond it
+        cache_documents_max: u64 = 100_000,
     }
 }

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::ConfigError;
 use crate::check::wrong;
+use crate::keys::section;
 use crate::text::{Span, Text};
 
-/// `[usage]`
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct UsageSection {
-    interval: Option<Text<Span>>,
+section! {
+    /// `[usage]`
+    UsageSection {
+        /// interval of $events/usage, and starts the counting; if not set, 60s once a rule selects it
+        interval: Option<Text<Span>> => reloaded,
+    }
 }
 
 impl UsageSection {

@@ -1,9 +1,7 @@
 //! `[v2x]`, `[warnings]` and `[signatures]`: what a node does with ETSI messages.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use verge_access::Template;
 use verge_access::template::Part;
 use verge_broker_types::options::NODE_RANGE_M;
@@ -14,24 +12,20 @@ use verge_warnings::v2x::{SignedTopics, V2x};
 
 use super::text::{Span, Text};
 use super::{Config, ConfigError};
+use crate::keys::section;
+use crate::text::secs;
 
 const TOPICS_MAX: usize = 64;
 
-/// `[v2x]`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct V2xSection {
-    /// The filters of those topics.
-    pub topics: Vec<String>,
-    /// The relevance distance of a DENM that has none.
-    pub relevance_default_m: u32,
-    /// How far from a roadside unit its vehicles can be.
-    pub node_range_m: u32,
-}
-
-impl Default for V2xSection {
-    fn default() -> Self {
-        Self { topics: Vec::new(), relevance_default_m: 1_000, node_range_m: NODE_RANGE_M }
+section! {
+    /// `[v2x]`
+    V2xSection {
+        /// filters whose payloads are ETSI messages, routed by their own positions
+        topics: Vec<String>,
+        /// relevance distance in metres of a DENM that has none
+        relevance_default_m: u32 = 1_000,
+        /// distance in metres within which a roadside unit gets warnings before any client is there
+        node_range_m: u32 = NODE_RANGE_M,
     }
 }
 
@@ -50,80 +44,47 @@ impl V2xSection {
     }
 }
 
-/// `[warnings]`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct WarningsSection {
-    /// The filters on which a DENM raises a warning.
-    pub topics: Vec<String>,
-    /// Those on which MAPEMs, SPATEMs and IVIMs are stored.
-    pub site_topics: Vec<String>,
-    /// How many levels of a topic are its namespace. With 0, that follows from `v2x.topics`.
-    pub namespace_levels: usize,
-    /// Most messages that this node stores.
-    pub stored_max: usize,
-    /// Most messages of one principal in force.
-    pub per_principal_max: usize,
-    /// The roles that may change any warning.
-    pub roles: Vec<String>,
-    /// The roles of clients that relay the signed messages of other stations.
-    pub gateway_roles: Vec<String>,
-}
-
-impl Default for WarningsSection {
-    fn default() -> Self {
-        let Settings { stored_max, per_principal_max, roles, .. } = Settings::default();
-        Self {
-            topics: Vec::new(),
-            site_topics: Vec::new(),
-            namespace_levels: 0,
-            stored_max,
-            per_principal_max,
-            roles,
-            gateway_roles: Vec::new(),
-        }
+section! {
+    /// `[warnings]`
+    WarningsSection {
+        /// filters on which a DENM raises a warning; if empty, V2X topics whose first type level is denm
+        topics: Vec<String>,
+        /// the same for storing MAPEMs, SPATEMs and IVIMs
+        site_topics: Vec<String>,
+        /// leading topic levels within which an action id is unique; 0 takes them from v2x.topics
+        namespace_levels: usize,
+        /// maximum stored messages at this node, each counted per started 2 KiB
+        stored_max: usize = Settings::default().stored_max,
+        /// maximum of those in force for one principal
+        per_principal_max: usize = Settings::default().per_principal_max,
+        /// roles that may change any warning, and have no quota
+        roles: Vec<String> = Settings::default().roles,
+        /// roles that relay other stations' signed messages; each certificate then has its own warnings and quota
+        gateway_roles: Vec<String>,
     }
 }
 
-/// `[signatures]`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct SignaturesSection {
-    /// The filters whose messages are verified, and published whatever their verdict.
-    pub verify: Vec<String>,
-    /// Those whose messages must be valid.
-    pub require: Vec<String>,
-    /// The certificates of root authorities.
-    pub roots: Vec<PathBuf>,
-    /// Those of authorisation authorities.
-    pub authorities: Vec<PathBuf>,
-    /// How far a message's generation time may be from the present.
-    pub age_max: Text<Span>,
-    /// How old a DENM, MAPEM or IVIM may be.
-    pub repeated_age_max: Text<Span>,
-    /// Most certificates of stations in the cache.
-    pub cache_max: usize,
-    /// Most messages that wait.
-    pub queue_max: usize,
-    /// The threads that verify.
-    pub threads: usize,
-}
-
-impl Default for SignaturesSection {
-    fn default() -> Self {
-        let (verify, require, roots, authorities) = <_>::default();
-        let [age_max, repeated_age_max] = [10, 600].map(|it| Text(Span(Duration::from_secs(it))));
-        Self {
-            verify,
-            require,
-            roots,
-            authorities,
-            age_max,
-            repeated_age_max,
-            cache_max: 10_000,
-            queue_max: 4_096,
-            threads: 1,
-        }
+section! {
+    /// `[signatures]`
+    SignaturesSection {
+        /// filters whose messages are verified, and published with any verdict
+        verify: Vec<String>,
+        /// filters whose messages are refused without a valid signature
+        require: Vec<String>,
+        /// certificate files of root authorities
+        roots: Vec<PathBuf> => reloaded,
+        /// certificate files of authorisation authorities, each after its issuer
+        authorities: Vec<PathBuf> => reloaded,
+        /// maximum distance of a message's generation time from the present
+        age_max: Text<Span> = secs(10),
+        /// maximum age of a DENM, MAPEM or IVIM
+        repeated_age_max: Text<Span> = secs(600),
+        /// maximum cached certificates of stations
+        cache_max: usize = 10_000,
+        /// maximum messages that wait for verification
+        queue_max: usize = 4_096,
+        /// threads that verify
+        threads: usize = 1,
     }
 }
 

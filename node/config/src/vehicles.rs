@@ -96,7 +96,7 @@ pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
             "session.keep_alive_set_max = {time}: whole seconds, at most 65535s"
         ));
     }
-    let admin = &config.admin.access;
+    let admin = &config.admin;
     if admin.public_tls && admin.public_listen.is_none() {
         return wrong("admin.public_tls = true: set admin.public_listen");
     }
@@ -134,7 +134,7 @@ impl Config {
     /// Whether `admin.public_listen` has the certificate of `[tls]`.
     #[must_use]
     pub fn is_public_tls_of_listeners(&self) -> bool {
-        self.admin.access.public_tls && self.node.role != Role::Cloud && self.tls.cert.is_some()
+        self.admin.public_tls && self.node.role != Role::Cloud && self.tls.cert.is_some()
     }
 
     /// Whether the node, when it stops, tells all clients so.

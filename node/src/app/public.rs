@@ -14,7 +14,7 @@ pub(super) fn secure(
     live: Option<&Arc<Live>>,
     config: &Config,
 ) -> Result<AdminServer, ListenError> {
-    if !config.admin.access.public_tls {
+    if !config.admin.public_tls {
         return Ok(server);
     }
     let live = live.filter(|_| config.is_public_tls_of_listeners());

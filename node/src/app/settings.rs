@@ -214,7 +214,7 @@ pub(super) fn mesh(
     let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
     let (advertise, dials_only) = advertised(&config.mesh, bound.unwrap_or(nowhere));
     // A name stays valid when the address changes.
-    let public = |url: &Arc<str>| match &config.mesh.advertise_name {
+    let public = |url: &Arc<str>| match &config.mesh.advertise.name {
         Some(name) => on_host(url, &name.host),
         None => reachable(url, advertise.ip()),
     };
@@ -229,7 +229,7 @@ pub(super) fn mesh(
         incarnation: identity.incarnation,
         log_id: identity.log_id,
         dials_only,
-        join: config.mesh.join.clone(),
+        join: config.mesh.join.addrs.clone(),
         lookup_timeout: config.handover.lookup.0.0,
         forget_after: config.mesh.forget_after.0.0,
     }

@@ -34,7 +34,7 @@ impl ThingThread {
         (settings.backends, settings.backend_roles) = (section.backends, section.backend_roles);
         (settings.trusts_client_id, settings.documents_max) =
             (section.trust_client_id, section.cache_documents_max);
-        settings.has_seeds = config.mesh.join.len() + config.mesh.join_names.len() > 0;
+        settings.has_seeds = config.mesh.seeds() > 0;
         let woken = Arc::new(Notify::new());
         let wake = Arc::clone(&woken);
         let driver = ThingDriver::open(shared, (settings, stored), rand::random(), move || {

@@ -133,7 +133,7 @@ mod tests {
         assert_eq!(config.listeners[0].url.0.to_string(), "tcp://127.0.0.1:1883");
         assert!(!config.mesh.is_on());
         assert_eq!(config.node.data_dir, PathBuf::from("./verge-data"));
-        assert!(config.admin.listen.ip().is_loopback());
+        assert!(config.admin.listen.addr.ip().is_loopback());
     }
 
     #[test]

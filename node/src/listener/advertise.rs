@@ -95,7 +95,7 @@ impl Advertiser<'_> {
         let granted = self.granted(url).parse().ok().filter(|it| it != url);
         let mut hosts = Vec::from_iter(granted.iter().map(host_of));
         if is_wildcard(own) {
-            hosts.extend(self.config.mesh.advertise_name.iter().map(|name| name.host.as_str()));
+            hosts.extend(self.config.mesh.advertise.name.iter().map(|name| name.host.as_str()));
         } else {
             hosts.push(own);
         }

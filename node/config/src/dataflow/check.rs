@@ -8,7 +8,7 @@ use verge_rules::Template;
 use verge_rules::action::{Publisher, check_name};
 use verge_rules::rule::DESTINATIONS_MAX;
 
-use super::{BridgeSection, SinkKind, SinkSection, SourceSection, WebhookSection, applies};
+use super::{BridgeSection, SinkKind, SinkSection, SourceSection, WebhookSection};
 use crate::catalog::Catalog;
 use crate::check::wrong;
 use crate::{Config, ConfigError};
@@ -19,10 +19,8 @@ pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
     each("sinks", &config.sinks, |it| &it.name, sink)?;
     each("sources", &config.sources, |it| &it.name, |it| source(it, config))?;
     each("validations", &config.validations, |it| &it.name, |_| Ok(()))?;
-    let urls = [
-        ("traces.otlp_", &config.traces.otlp_url),
-        ("admin.map_tiles: ", &config.admin.access.map_tiles),
-    ];
+    let urls =
+        [("traces.otlp_", &config.traces.otlp_url), ("admin.map_tiles: ", &config.admin.map_tiles)];
     for (key, text) in urls {
         let checked = text.iter().try_for_each(|text| endpoint(text));
         checked.or_else(|cause| wrong(format!("{key}{cause}")))?;
@@ -105,6 +103,25 @@ fn bridge(section: &BridgeSection) -> Result<(), String> {
     Publisher::compile_for_bridge(&section.incoming())
         .map(drop)
         .map_err(|cause| format!("local_{cause}"))
+}
+
+/// Whether a key of `[[sinks]]` means anything for a type.
+pub(crate) fn applies(kind: &str, key: &str) -> bool {
+    let types: &[&str] = match key {
+        "brokers" | "key" | "value" | "headers" | "options" => &["kafka"],
+        "schema_id" | "message_indexes" | "record_time" => &["kafka"],
+        "columns" => return kind != "kafka",
+        "url" | "secret_file" | "secret_env" | "ca_file" if kind == "delta" => return false,
+        "url" => return kind != "kafka",
+        "types" => &["delta"],
+        "username" => &["kafka", "clickhouse", "influxdb"],
+        "topic" => &["kafka", "redis"],
+        "table" => return !["kafka", "redis"].contains(&kind),
+        "sql" | "upsert" => &["postgres", "mysql"],
+        "tags" => &["influxdb"],
+        _ => return true,
+    };
+    types.contains(&kind)
 }
 
 fn sink(section: &SinkSection) -> Result<(), String> {

@@ -7,8 +7,9 @@ use verge_mesh_proto::uplink::is_stream_name;
 use super::{BridgeSection, SinkKind, SinkSection};
 use crate::ConfigError;
 use crate::check::wrong;
+use crate::keys::section;
 use crate::sections::LakeSection;
-use crate::text::{SpanOrNever, Text};
+use crate::text::{SpanOrNever, Text, never};
 
 /// The tables that every lake can have.
 const OWN_TABLES: [&str; 3] = ["messages", "dead_letters", "dead_letters_settled"];
@@ -29,17 +30,16 @@ pub enum RecordTime {
     Sending,
 }
 
-/// `[[lake.tables]]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TableSection {
-    /// The table.
-    pub name: String,
-    /// In place of `lake.retention`.
-    pub retention: Text<SpanOrNever>,
-    /// No sink of this process writes it.
-    #[serde(default)]
-    pub without_sink: bool,
+section! {
+    /// `[[lake.tables]]`
+    TableSection {
+        /// name of the table
+        name: String => required,
+        /// age after which its rows are deleted, or never
+        retention: Text<SpanOrNever> = never() => required,
+        /// no sink of this process writes it, and its name is no mistake
+        without_sink: bool,
+    }
 }
 
 /// What is wrong with a key of an entry.

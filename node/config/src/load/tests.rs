@@ -104,7 +104,7 @@ fn texts_of_the_command_line_take_the_shape_of_their_key() {
     ])
     .unwrap();
     assert_eq!(config.node.id.as_str(), "7");
-    assert!(config.mesh.dev && config.mesh.join.len() == 2);
+    assert!(config.mesh.dev && config.mesh.join.addrs.len() == 2);
     assert_eq!(config.uplink.select, ["#"]);
     assert_eq!((config.session.receive_maximum, config.listeners.len()), (10, 2));
     assert_eq!(config.node.position.unwrap().0.lat, 48.1);

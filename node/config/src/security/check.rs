@@ -7,7 +7,7 @@ use verge_model::principal::is_valid_part;
 use verge_model::wire::Scheme;
 
 use super::BackendKind::{self, Builtin, Certificate, File, Http, Jwt, Ldap, PasswordFile};
-use super::{BACKEND_LISTS, BackendSection, backend_keys};
+use super::BackendSection;
 use crate::check::wrong;
 use crate::error::ConfigError;
 use crate::keys::Kind;
@@ -27,7 +27,7 @@ const CRL_URLS_MAX: usize = 32;
 
 pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
     for (list, entries) in
-        BACKEND_LISTS.into_iter().zip([&config.auth.chain, &config.authz.sources])
+        [("auth.chain", &config.auth.chain), ("authz.sources", &config.authz.sources)]
     {
         if entries.len() > BACKENDS_MAX {
             return wrong(format!("{list}: at most {BACKENDS_MAX} entries"));
@@ -66,14 +66,14 @@ fn backend(list: &str, entry: &BackendSection, config: &Config) -> Result<(), St
     let tree = |section| serde_json::to_value(section).unwrap_or_default();
     let (given, defaults) =
         (tree(entry), tree(&BackendSection { kind, ..BackendSection::default() }));
-    if let Some((.., Kind::Choice(types), _)) = backend_keys(list).next()
+    if let Some(Kind::Choice(types)) = crate::keys::kind(&format!("{list}.type"))
         && !types.contains(&kind.as_str())
     {
         return Err(format!(".type: expected one of {}", types.join(", ")));
     }
     for (key, value) in given.as_object().into_iter().flatten() {
-        let applies = backend_keys(list)
-            .any(|(name, _, kinds, ..)| name == key && (kinds.is_empty() || kinds.contains(&kind)));
+        let applies = crate::keys::find(&format!("{list}.{key}"))
+            .is_some_and(|key| key.applies_to(kind.as_str()));
         if !applies && *value != defaults[key] {
             return Err(format!(".{key}: does not apply to type \"{}\"", kind.as_str()));
         }
@@ -192,21 +192,20 @@ fn revocation(config: &Config) -> Result<(), String> {
 }
 
 fn admin(section: &AdminSection) -> Result<(), String> {
-    let access = &section.access;
-    if access.cert.is_some() != access.key.is_some() {
+    if section.cert.is_some() != section.key.is_some() {
         return Err("admin.cert and admin.key: set both, or neither".to_owned());
     }
-    if access.operators.is_empty() == access.users_file.is_some() {
+    if section.operators.is_empty() == section.users_file.is_some() {
         return Err("admin.operators and admin.users_file: set both, or neither".to_owned());
     }
     if let Some(key) =
-        access.api_keys.iter().find(|it| it.secret_file.is_some() == it.secret_env.is_some())
+        section.api_keys.iter().find(|it| it.secret_file.is_some() == it.secret_env.is_some())
     {
         return Err(format!("admin.api_keys {:?}: set secret_file or secret_env", key.name));
     }
     let mut seen = BTreeSet::new();
-    let keys = access.api_keys.iter().map(|key| &key.name);
-    match keys.chain(access.operators.iter().map(|it| &it.name)).find(|name| !seen.insert(*name)) {
+    let keys = section.api_keys.iter().map(|key| &key.name);
+    match keys.chain(section.operators.iter().map(|it| &it.name)).find(|name| !seen.insert(*name)) {
         Some(name) => Err(format!("admin.api_keys and admin.operators name {name:?} twice")),
         None => Ok(()),
     }

@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 use verge_model::Role;
 
-use crate::keys::{self, KEYS, Kind};
+use crate::keys::{self, KEYS, Key, Kind};
 use crate::{Loader, tables};
 
 fn from_file(text: &str) -> Result<Value, String> {
@@ -21,7 +21,9 @@ fn with(key: &str, value: Value) -> Result<Value, String> {
     let mut loader = Loader::new();
     match key.rsplit_once('.').filter(|(list, _)| keys::kind(list) == Some(Kind::Tables)) {
         Some((list, field)) => {
-            let mut entry = tables::sample(list);
+            let defaults = tables::complete(list, tables::sample(list)).unwrap();
+            let required = keys::fields(list).filter(|key| key.is_required).map(Key::short_name);
+            let mut entry = Value::from_iter(required.map(|name| (name, defaults[name].clone())));
             entry[field] = value;
             loader.flag("test", list, vec![entry]);
         }
@@ -88,7 +90,7 @@ fn the_environment_and_set_take_the_same_spellings() {
 
 #[test]
 fn every_choice_of_every_key_loads_in_upper_case() {
-    for (key, kind, _) in KEYS.iter() {
+    for Key { name: key, kind, .. } in KEYS.iter() {
         let Kind::Choice(choices) = *kind else { continue };
         for choice in choices {
             let wanted = with(key, json!(choice)).unwrap();
@@ -123,7 +125,7 @@ fn no_message_names_a_rust_type() {
         [json!(-1), json!(0.5), json!(true), json!("?\n?"), json!([[1]]), json!({"a": {}})];
     let rust = ["invalid type", "invalid value", "variant", "struct", "sequence", "usize", "u16"];
     let mut refused = 0;
-    for (key, ..) in KEYS.iter() {
+    for Key { name: key, .. } in KEYS.iter() {
         for value in &values {
             let Err(said) = with(key, value.clone()) else { continue };
             refused += 1;

@@ -10,7 +10,7 @@ use ring::hmac;
 use verge_access::mark::Stamp;
 use verge_access::password::Authn;
 use verge_config::Config;
-use verge_config::sections::AdminAccess;
+use verge_config::sections::AdminSection;
 use verge_config::security::AdminRole;
 use verge_model::Role;
 use verge_runtime::files::Secret;
@@ -62,7 +62,7 @@ impl Credentials {
     /// Reads the secrets and passwords in place of these, and writes nothing. A key that cannot be read is withdrawn,
     /// and so are the operators of a file that is gone. The error is that of the first such file.
     pub(super) fn read(&mut self, config: &Config) -> Result<(), GuardError> {
-        let (access, mut outcome) = (&config.admin.access, Ok(()));
+        let (access, mut outcome) = (&config.admin, Ok(()));
         self.keys.clear();
         for (index, key) in access.api_keys.iter().enumerate() {
             let place = format!("admin.api_keys[{index}]");
@@ -141,7 +141,7 @@ impl Credentials {
 
 /// The files whose changes apply without a reload.
 pub(crate) fn files_of(config: &Config) -> Vec<PathBuf> {
-    let access = &config.admin.access;
+    let access = &config.admin;
     let secrets = access.api_keys.iter().map(|key| &key.secret_file);
     let named = secrets.chain([&access.users_file, &access.cert, &access.key]).flatten().cloned();
     named.chain(automatic_key_file(config)).collect()
@@ -149,7 +149,7 @@ pub(crate) fn files_of(config: &Config) -> Vec<PathBuf> {
 
 /// The administrators that a change would lock out. [`ANONYMOUS`] and the automatic key are among them only if no
 /// other takes their place. It blocks.
-pub(crate) fn lost_administrators(before: &AdminAccess, after: &AdminAccess) -> Vec<String> {
+pub(crate) fn lost_administrators(before: &AdminSection, after: &AdminSection) -> Vec<String> {
     let (had, has) = (administrators(before), administrators(after));
     match (is_configured(before), is_configured(after)) {
         (false, true) if has.is_empty() => [ANONYMOUS, AUTOMATIC_KEY].map(str::to_owned).into(),
@@ -158,7 +158,7 @@ pub(crate) fn lost_administrators(before: &AdminAccess, after: &AdminAccess) -> 
 }
 
 /// Each with its secret, or with the file of its password.
-fn administrators(access: &AdminAccess) -> Vec<(String, String)> {
+fn administrators(access: &AdminSection) -> Vec<(String, String)> {
     let keys = access.api_keys.iter().filter(|key| key.role == AdminRole::Administrator);
     let keys = keys.filter_map(|key| {
         let secret = Secret::load("", key.secret_file.as_deref(), key.secret_env.as_deref());
@@ -171,7 +171,7 @@ fn administrators(access: &AdminAccess) -> Vec<(String, String)> {
     keys.chain(operators).collect()
 }
 
-fn is_configured(access: &AdminAccess) -> bool {
+fn is_configured(access: &AdminSection) -> bool {
     !access.api_keys.is_empty() || access.users_file.is_some()
 }
 
@@ -181,7 +181,7 @@ fn automatic_key_file(config: &Config) -> Option<PathBuf> {
         Role::Cloud => !config.mesh.dev,
         Role::Rsu | Role::Regional => config.restricts_clients(),
     };
-    let access = &config.admin.access;
+    let access = &config.admin;
     let needs_key = is_closed || crate::fleet::is_enrolled(config);
     (needs_key && !access.trust_loopback && !is_configured(access))
         .then(|| config.node.data_dir.join(AUTOMATIC_KEY_FILE))

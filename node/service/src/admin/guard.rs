@@ -21,7 +21,7 @@ use verge_access::mark::Stamp;
 use verge_access::password::name::prepare;
 use verge_access::password::{PasswordCheck, PasswordVerdict};
 use verge_config::Config;
-use verge_config::sections::AdminAccess;
+use verge_config::sections::AdminSection;
 use verge_config::security::AdminRole;
 use verge_mesh::pem::{KeyPair, KeyPairFiles, Passphrase, Setting};
 use verge_runtime::clock::Clock;
@@ -125,12 +125,12 @@ impl Rules {
     pub fn load(config: &Config) -> Result<Self, GuardError> {
         let (section, mut credentials) = (&config.admin, Credentials::none());
         credentials.read(config)?;
-        if !credentials.are_required() && !is_loopback(section.listen) {
-            return Err(GuardError::Exposed(section.listen));
+        if !credentials.are_required() && !is_loopback(section.listen.addr) {
+            return Err(GuardError::Exposed(section.listen.addr));
         }
-        let named = section.listen_name.iter().map(|name| name.host.clone());
-        let hosts = section.access.hosts.iter().cloned().chain(named).collect();
-        Ok(Self { hosts, credentials, tls: tls_config(&section.access).map_err(GuardError::File)? })
+        let named = section.listen.name.iter().map(|name| name.host.clone());
+        let hosts = section.hosts.iter().cloned().chain(named).collect();
+        Ok(Self { hosts, credentials, tls: tls_config(section).map_err(GuardError::File)? })
     }
 
     /// Whether `Host` is an address, or a name that no stranger's DNS server controls.
@@ -174,7 +174,7 @@ impl Guard {
     pub fn reload_files(&self, config: &Config) -> Result<(), GuardError> {
         let mut rules = Rules::clone(&self.rules.load());
         let credentials = rules.credentials.read(config);
-        let tls = tls_config(&config.admin.access).map(|loaded| rules.tls = loaded);
+        let tls = tls_config(&config.admin).map(|loaded| rules.tls = loaded);
         self.replace(rules);
         credentials.and(tls.map_err(GuardError::File))
     }
@@ -319,7 +319,7 @@ fn parse_authorization(header: &str) -> Option<(Option<String>, String)> {
     Some((Some(name.to_owned()), secret.to_owned()))
 }
 
-fn tls_config(access: &AdminAccess) -> Result<Option<Arc<rustls::ServerConfig>>, String> {
+fn tls_config(access: &AdminSection) -> Result<Option<Arc<rustls::ServerConfig>>, String> {
     let Some((cert, key)) = access.cert.as_deref().zip(access.key.as_deref()) else {
         return Ok(None);
     };

@@ -178,7 +178,7 @@ impl Remote {
         let (inbox, frames) = mpsc::channel(INBOX_MAX);
         let this = Self {
             transmit,
-            peers: config.admin.access.peers.clone(),
+            peers: config.admin.peers.clone(),
             issuers: config.settings.issuers.clone(),
             is_dev: config.mesh.dev,
             audit: <_>::default(),

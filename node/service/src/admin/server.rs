@@ -128,7 +128,7 @@ impl AdminServer {
     /// # Errors
     /// One line that names the key and the cause.
     pub fn secured(mut self, config: &Config) -> Result<Self, String> {
-        let access = &config.admin.access;
+        let access = &config.admin;
         self.guard.set(Rules::load(config).map_err(|error| error.to_string())?);
         if let Some(addr) = access.public_listen {
             let socket =

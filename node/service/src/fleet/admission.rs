@@ -126,7 +126,7 @@ impl Admission<'_> {
                 let is_free = |it: &NodeId| {
                     fleet.unit(self.host, it).is_none()
                         && !fleet.issuers().contains(it)
-                        && !self.config.admin.access.peers.contains(it)
+                        && !self.config.admin.peers.contains(it)
                         && !fleet.is_revoked(it)
                         && fleet.deleted_grant(it).is_none()
                 };

@@ -267,8 +267,8 @@ async fn ask_at(
 
 /// `mesh.join`
 pub(super) fn seeds(config: &Config) -> Vec<String> {
-    let names = config.mesh.join_names.iter().map(ToString::to_string);
-    config.mesh.join.iter().map(ToString::to_string).chain(names).collect()
+    let names = config.mesh.join.names.iter().map(ToString::to_string);
+    config.mesh.join.addrs.iter().map(ToString::to_string).chain(names).collect()
 }
 
 /// Whether asking again with the same token is of no use.

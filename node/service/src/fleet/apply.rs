@@ -290,7 +290,7 @@ impl Fleet {
                         || *key == offer && !takes_offer
                 });
                 restarts.extend(has_program.then(|| PROGRAM.to_owned()));
-                let locks_out = lost_administrators(&before.admin.access, &after.admin.access);
+                let locks_out = lost_administrators(&before.admin, &after.admin);
                 Preview { reloads, restarts, overridden, locks_out, ..Preview::default() }
             }
             Err(error) => {
@@ -301,7 +301,7 @@ impl Fleet {
                 match is_earlier {
                     true => {
                         let lost = |Plan { before, after, .. }| {
-                            lost_administrators(&before.admin.access, &after.admin.access)
+                            lost_administrators(&before.admin, &after.admin)
                         };
                         let locks_out = self.plan(&changed, &active).map(lost).unwrap_or_default();
                         Preview { blocked_by: Some(error), locks_out, ..Preview::default() }
@@ -393,7 +393,7 @@ impl Fleet {
         if changes("settings.issuers") && !settings.issuers.contains(issuer) {
             return Err(FleetError::LocksOut("settings.issuers", issuer.clone()));
         }
-        let peers = &admin.access.peers;
+        let peers = &admin.peers;
         if changes("admin.peers")
             && node.id != *issuer
             && !peers.is_empty()

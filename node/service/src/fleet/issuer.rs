@@ -235,9 +235,9 @@ pub(super) async fn publish_all(host: &dyn Host, changes: Vec<Change>) -> Result
 /// Whom a new node trusts: those that its issuer does.
 fn defaults(config: &Config) -> BTreeMap<String, String> {
     let list = |nodes: &[NodeId]| nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(",");
-    let (issuers, mut peers) = (&config.settings.issuers, config.admin.access.peers.clone());
+    let (issuers, mut peers) = (&config.settings.issuers, config.admin.peers.clone());
     if !peers.is_empty() {
-        peers.extend(issuers.iter().filter(|it| !config.admin.access.peers.contains(it)).cloned());
+        peers.extend(issuers.iter().filter(|it| !config.admin.peers.contains(it)).cloned());
     }
     let grants = if config.fleet.grants == GrantMode::Enforce { "enforce" } else { "count" };
     let values = [

@@ -351,7 +351,7 @@ impl Fleet {
     pub fn is_linking(&self, host: &dyn Host) -> bool {
         let (mesh, is_linked) = (&self.started_with.mesh, !host.linked().is_empty());
         let mut health = self.health.lock();
-        health.was_linked |= is_linked || mesh.join.is_empty() && mesh.join_names.is_empty();
+        health.was_linked |= is_linked || mesh.seeds() == 0;
         !health.was_linked && self.started_at.elapsed() < LINKING_MAX
     }
 

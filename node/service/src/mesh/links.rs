@@ -82,19 +82,19 @@ fn identity(section: &MeshSection, node: &NodeId) -> Result<MeshIdentity, Identi
 /// The address of the mesh socket: `mesh.listen`, or an ephemeral port that can reach the seeds.
 #[must_use]
 pub fn listen_addr(section: &MeshSection) -> SocketAddr {
-    if let Some(listen) = section.listen {
+    if let Some(listen) = section.listen.addr {
         return listen;
     }
     let any_v4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let any_v6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-    if !section.dev && section.join_names.iter().any(|name| name.host != "localhost") {
+    if !section.dev && section.join.names.iter().any(|name| name.host != "localhost") {
         // A name may resolve to either family, and an IPv6 socket reaches both.
         return if UdpSocket::bind(any_v6).is_ok() { any_v6 } else { any_v4 };
     }
-    match section.join.first().map(SocketAddr::ip) {
+    match section.join.addrs.first().map(SocketAddr::ip) {
         Some(ip) if ip.is_loopback() => SocketAddr::new(ip, 0),
         Some(ip) if ip.is_ipv6() => any_v6,
-        None if !section.join_names.is_empty() => (Ipv4Addr::LOCALHOST, 0).into(),
+        None if !section.join.names.is_empty() => (Ipv4Addr::LOCALHOST, 0).into(),
         Some(_) | None => any_v4,
     }
 }
@@ -104,8 +104,8 @@ pub fn listen_addr(section: &MeshSection) -> SocketAddr {
 /// A node whose advertised name does not resolve yet can be dialled once it does.
 #[must_use]
 pub fn advertised(section: &MeshSection, bound: SocketAddr) -> (SocketAddr, bool) {
-    let addr = section.advertise.unwrap_or(bound);
-    let has_no_address = addr.ip().is_unspecified() && section.advertise_name.is_none();
+    let addr = section.advertise.addr.unwrap_or(bound);
+    let has_no_address = addr.ip().is_unspecified() && section.advertise.name.is_none();
     (addr, section.dials_only || has_no_address)
 }
 
@@ -167,7 +167,13 @@ mod tests {
     fn a_node_that_only_joins_listens_where_it_can_be_answered() {
         let config = profile::defaults(Role::Rsu, profile::default_node_id());
         let addr_for = |join: &str| {
-            listen_addr(&MeshSection { join: vec![join.parse().unwrap()], ..config.mesh.clone() })
+            listen_addr(&MeshSection {
+                join: verge_config::addresses::Seeds {
+                    addrs: vec![join.parse().unwrap()],
+                    names: Vec::new(),
+                },
+                ..config.mesh.clone()
+            })
         };
         assert_eq!(addr_for("127.0.0.1:7").to_string(), "127.0.0.1:0");
         assert_eq!(addr_for("[::1]:7").to_string(), "[::1]:0");

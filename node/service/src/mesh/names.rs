@@ -41,14 +41,14 @@ const ADVERTISE_WAIT: Duration = Duration::from_secs(1);
 /// # Errors
 /// A name to listen on does not resolve.
 pub fn resolve_own(mut config: Config) -> Result<Config, ConfigError> {
-    if let Some(name) = &config.admin.listen_name {
-        config.admin.listen = to_listen_on("admin.listen", name)?;
+    if let Some(name) = &config.admin.listen.name {
+        config.admin.listen.addr = to_listen_on("admin.listen", name)?;
     }
     let mesh = &mut config.mesh;
-    if let Some(name) = &mesh.listen_name {
-        mesh.listen = Some(to_listen_on("mesh.listen", name)?);
+    if let Some(name) = &mesh.listen.name {
+        mesh.listen.addr = Some(to_listen_on("mesh.listen", name)?);
     }
-    if let Some(name) = mesh.advertise_name.clone().filter(|_| mesh.is_on()) {
+    if let Some(name) = mesh.advertise.name.clone().filter(|_| mesh.is_on()) {
         let socket = Socket { bound: listen_addr(mesh), dev: mesh.dev };
         let (found, result) = sync_channel(1);
         // On any failure the watch finds the address later, and logs why it cannot yet.
@@ -56,7 +56,7 @@ pub fn resolve_own(mut config: Config) -> Result<Config, ConfigError> {
             let _ = found.send(lookup(&name));
         });
         let records = result.recv_timeout(ADVERTISE_WAIT).ok().and_then(Result::ok);
-        mesh.advertise = records.and_then(|records| socket.advertised(&records, None));
+        mesh.advertise.addr = records.and_then(|records| socket.advertised(&records, None));
     }
     Ok(config)
 }

@@ -166,10 +166,11 @@ impl Fleet {
 impl Fleet {
     pub(in crate::fleet) fn join_address(&self) -> Option<String> {
         let mesh = &self.started_with.mesh;
-        mesh.advertise_name
+        mesh.advertise
+            .name
             .as_ref()
             .map(ToString::to_string)
-            .or(mesh.advertise.map(|it| it.to_string()))
+            .or(mesh.advertise.addr.map(|it| it.to_string()))
     }
 
     pub(super) fn withdraw(&self, token: Option<&Invitation>) -> Result<(), FleetError> {

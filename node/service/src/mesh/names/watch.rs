@@ -57,12 +57,12 @@ impl NameWatch {
     }
 
     fn with_lookup(section: &MeshSection, bound: SocketAddr, lookup: &Lookup) -> io::Result<Self> {
-        let seed_names = section.join_names.len();
+        let seed_names = section.join.names.len();
         let names: Vec<&HostName> =
-            section.join_names.iter().chain(&section.advertise_name).collect();
+            section.join.names.iter().chain(&section.advertise.name).collect();
         let mut initial: Records = vec![Vec::new(); names.len()];
         if let Some(own) = initial.get_mut(seed_names) {
-            own.extend(section.advertise);
+            own.extend(section.advertise.addr);
         }
         let (sender, records) = watch::channel(initial);
         let mut wakes = Vec::with_capacity(names.len());
@@ -80,7 +80,7 @@ impl NameWatch {
             wakes.push(wake);
         }
         let records = if wakes.is_empty() { None } else { Some(records) };
-        Ok(Self { fixed: section.join.clone(), seed_names, records, wakes })
+        Ok(Self { fixed: section.join.addrs.clone(), seed_names, records, wakes })
     }
 
     /// Waits until a name resolves differently, and returns all current addresses. Cancel-safe.
