@@ -181,6 +181,7 @@ mod tests {
 
     fn load(listener: &str) -> Result<String, String> {
         let mut loader = Loader::new();
+        loader.set("tls.cert=a.pem").and_then(|()| loader.set("tls.key=a.key")).unwrap();
         loader.set(&format!("listeners=[{{{listener}}}]")).map_err(|it| it.to_string())?;
         let loaded = loader.resolve(Role::Rsu).and_then(|it| it.checked());
         let loaded = loaded.map_err(|it| it.to_string())?;
