@@ -160,8 +160,6 @@ pub struct LinksConfig {
     pub queues: Queues,
     /// Dials that are under way at once, of those that take turns.
     pub dials_at_once: usize,
-    /// The highest version of the wire that is spoken.
-    pub version_max: u16,
     /// Whether the kernel splits large writes into packets. Off for network cards that lose them.
     pub segmentation_offload: bool,
 }
@@ -178,7 +176,6 @@ impl LinksConfig {
             timing: Timing::default(),
             queues: Queues::default(),
             dials_at_once: DIALS_AT_ONCE,
-            version_max: verge_mesh_proto::WIRE_VERSION,
             segmentation_offload: true,
         }
     }

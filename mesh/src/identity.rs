@@ -9,7 +9,6 @@ use rustls::pki_types::{
     CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime,
 };
 use rustls::{CertificateError, RootCertStore};
-use verge_mesh_proto::WIRE_VERSION;
 use verge_model::NodeId;
 
 use crate::peer::{self, PeerCertError};
@@ -192,7 +191,7 @@ impl MeshIdentity {
         let identity = Self { node_id, chain, key, roots, revocation, expiries, not_after };
         // Building a configuration compares certificate and key.
         let checked = identity.check_chain(&identity.chain, nearest_valid_time(&identity.chain));
-        match checked.and_then(|()| tls::server_config(&identity, WIRE_VERSION, false)) {
+        match checked.and_then(|()| tls::server_config(&identity, false)) {
             Ok(_) => Ok(identity),
             Err(error) => Err(IdentityError::Refused {
                 detail: explain(&error, &identity.chain, &identity.node_id),

@@ -54,4 +54,4 @@ pub use peer::PeerCertError;
 pub use quic::Traffic;
 pub use signing::{Signer, valid_from};
 pub use stats::{LaneCount, LinkStats};
-pub use tls::{ALPN_BULK, ALPN_FAST, provider};
+pub use tls::provider;

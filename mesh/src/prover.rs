@@ -26,7 +26,6 @@ const SHARE_BYTES: usize = 32;
 /// Proves this node's identity on relayed links, and checks the far end's.
 pub struct RelayProver {
     identity: IdentitySource,
-    requires_proof: bool,
 }
 
 struct Opening {
@@ -46,10 +45,9 @@ struct Key {
 }
 
 impl RelayProver {
-    /// Without `requires_proof`, nodes of earlier releases are accepted until any certificate is revoked.
     #[must_use]
-    pub fn new(identity: IdentitySource, requires_proof: bool) -> Self {
-        Self { identity, requires_proof }
+    pub fn new(identity: IdentitySource) -> Self {
+        Self { identity }
     }
 }
 
@@ -66,10 +64,6 @@ impl Prover for RelayProver {
             Some((Box::new(opening) as Box<dyn Exchange>, proof))
         };
         prove().ok_or(ProofError::Own)
-    }
-
-    fn accepts_unproven(&self) -> bool {
-        !self.requires_proof && (self.identity)().is_some_and(|it| !it.revocation().revokes_any())
     }
 }
 

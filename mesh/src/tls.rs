@@ -13,12 +13,6 @@ use crate::identity::MeshIdentity;
 use crate::key_exchange::{dialling_provider, server_config_with};
 use crate::verifier::PeerVerifier;
 
-/// ALPN of the fast link, by version from 1 on. The highest that both sides know is taken; nodes
-/// that have none in common fail in the handshake.
-pub const ALPN_FAST: [&[u8]; WIRE_VERSION as usize] = [b"verge-mesh/1", b"verge-mesh/2"];
-/// ALPN of the bulk link.
-pub const ALPN_BULK: [&[u8]; WIRE_VERSION as usize] = [b"verge-mesh/1+bulk", b"verge-mesh/2+bulk"];
-
 /// The cryptography of all links and listeners, whatever the process's default is.
 #[must_use]
 #[expect(
@@ -31,23 +25,18 @@ pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() })
 }
 
-/// The ALPNs that ask for a kind of link, the highest version first.
-fn alpns_of(kind: LinkKind, version_max: u16) -> impl Iterator<Item = Vec<u8>> {
-    let all = match kind {
-        LinkKind::Fast => ALPN_FAST,
-        LinkKind::Bulk => ALPN_BULK,
+/// The ALPNs of a kind of link, by preference. Version 1 only lets an outdated node hear why it is refused.
+fn alpns_of(kind: LinkKind) -> impl Iterator<Item = Vec<u8>> {
+    let suffix = match kind {
+        LinkKind::Fast => "",
+        LinkKind::Bulk => "+bulk",
     };
-    all.into_iter().take(usize::from(version_max)).rev().map(<[u8]>::to_vec)
+    [WIRE_VERSION, 1].into_iter().map(move |version| format!("verge-mesh/{version}{suffix}").into())
 }
 
-/// The kind of link that an ALPN asks for, and the version that was agreed.
-pub(crate) fn of_alpn(alpn: &[u8]) -> Option<(LinkKind, u16)> {
-    let version = |all: [&[u8]; WIRE_VERSION as usize]| {
-        let place = all.iter().position(|it| *it == alpn)?;
-        u16::try_from(place + 1).ok()
-    };
-    let fast = version(ALPN_FAST).map(|version| (LinkKind::Fast, version));
-    fast.or_else(|| version(ALPN_BULK).map(|version| (LinkKind::Bulk, version)))
+/// The kind of link that an ALPN asks for.
+pub(crate) fn of_alpn(alpn: &[u8]) -> Option<LinkKind> {
+    LinkKind::ALL.into_iter().find(|kind| alpns_of(*kind).any(|known| known == alpn))
 }
 
 /// For the side that is dialled.
@@ -55,7 +44,6 @@ pub(crate) fn of_alpn(alpn: &[u8]) -> Option<(LinkKind, u16)> {
 /// No session is ever resumed: a resumed session would not be checked against the revocation list.
 pub(crate) fn server_config(
     identity: &MeshIdentity,
-    version_max: u16,
     enrols: bool,
 ) -> Result<rustls::ServerConfig, rustls::Error> {
     let mut verifier = PeerVerifier::of(identity)?;
@@ -66,8 +54,8 @@ pub(crate) fn server_config(
             .with_client_cert_verifier(verifier)
             .with_single_cert(identity.chain.clone(), identity.key.clone_key())
     })?;
-    config.alpn_protocols = alpns_of(LinkKind::Fast, version_max)
-        .chain(alpns_of(LinkKind::Bulk, version_max))
+    config.alpn_protocols = alpns_of(LinkKind::Fast)
+        .chain(alpns_of(LinkKind::Bulk))
         .chain(enrols.then(|| crate::enrol::ALPN.to_vec()))
         .collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -79,7 +67,6 @@ pub(crate) fn server_config(
 pub(crate) fn client_config(
     identity: &MeshIdentity,
     kind: LinkKind,
-    version_max: u16,
 ) -> Result<rustls::ClientConfig, rustls::Error> {
     let verifier = PeerVerifier::of(identity)?;
     let mut config = rustls::ClientConfig::builder_with_provider(dialling_provider())
@@ -87,7 +74,7 @@ pub(crate) fn client_config(
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_client_auth_cert(identity.chain.clone(), identity.key.clone_key())?;
-    config.alpn_protocols = alpns_of(kind, version_max).collect();
+    config.alpn_protocols = alpns_of(kind).collect();
     config.resumption = Resumption::disabled();
     Ok(config)
 }

@@ -334,7 +334,7 @@ impl Node {
                     }
                     let mut core = MeshCore::new(mesh, mesh_restored, clock.now(), rand::random());
                     topology.iter().for_each(|it| it.begin(&mut core, &config, clock.now()));
-                    core.prove_relayed(issuers.prover(config.mesh.verify_relayed));
+                    core.prove_relayed(issuers.prover());
                     core.obey(Arc::clone(&shared.grants));
                     core.open_settings(stored_settings, issuers);
                     topology.into_iter().for_each(|it| it.open_personal(&mut core));
@@ -345,7 +345,6 @@ impl Node {
                         core.expect_seeds();
                     }
                     core.compare_starts(starts);
-                    core.speak_at_most(config.mesh.wire_max);
                     // Without a mesh nobody else is told of them.
                     let told = config.mesh.is_on().then(|| shared.router.routes());
                     let told = told.into_iter().flatten().map(|filter| filter.shared_text());
@@ -416,7 +415,7 @@ impl Node {
         let hub = mailboxes.hub.clone();
         let (remote, inbox) =
             Remote::new(&config, Box::new(move |to, frame| hub.send_admin(to, frame)));
-        remote.prove_with(security.issuers.prover(true));
+        remote.prove_with(security.issuers.prover());
         mailboxes.hub.pass_admin_to(inbox);
         let admin_server = admin_server.with_remote(Arc::clone(&remote));
         let guard = Arc::clone(admin_server.guard());

@@ -18,10 +18,6 @@ SHIPPED = ROOT / "deploy/monitoring"
 UNIT_TESTS = ROOT / "tests/deploy/monitoring_alerts.yml"
 NODES = ("regional-1", "rsu-1")
 MEMBERS = (*NODES, "cloud-1")
-# The name is part of a release, so it stays.
-KEPT_NAME = (
-    'verge_storage_stalled_microseconds_total use base unit "seconds" instead of "microseconds"'
-)
 # What Grafana substitutes while "All" is selected.
 VARIABLES = {"$job": "verge.*", "$node": ".*", "$cloud": ".*", "$__rate_interval": "5m"}
 # The descriptor of `message M {}`.
@@ -269,7 +265,7 @@ class Mesh(Site):
         done = self.call("promtool", "check", "metrics", stdin=text, check=False)
         findings = (done.stdout + done.stderr).splitlines()
         with self.subTest(f"promtool check metrics: {name}"):
-            self.assertEqual([it for it in findings if it != KEPT_NAME], [])
+            self.assertEqual(findings, [])
 
     def test_the_board_and_the_alerts_fit_the_metrics(self):
         # Rates need a sample from before the traffic.

@@ -36,7 +36,6 @@ mod things_edges;
 mod topology;
 mod traffic;
 mod usage;
-mod versions;
 mod work_queues;
 
 use serde_json::Value;

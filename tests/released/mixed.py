@@ -6,7 +6,6 @@ import random
 import re
 import socket
 import time
-import unittest
 import urllib.error
 from pathlib import Path
 from string import Template
@@ -19,10 +18,6 @@ from nodes import MeshTest, Node
 
 OLD, NEW = "old", "new"
 PROGRAMS = {OLD: Path(os.environ["RELEASED_DIR"]), NEW: Path(os.environ["BIN_DIR"])}
-# For what a node does beside one that has no leaves, thinning or resumed jobs.
-beside_098d7d9 = unittest.skipUnless(
-    os.environ["RELEASED_COMMIT"].startswith("098d7d9"), "needs make test-released RELEASED=098d7d9"
-)
 CONFIG = Template(Path(__file__).with_name("node.toml").read_text())
 
 # Below the ports of outgoing connections, so that none is taken while its node is down, and below

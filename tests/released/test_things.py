@@ -3,7 +3,7 @@
 import json
 
 from actions import ask, executions, shadow
-from mixed import NEW, PROGRAMS, FromNew, FromOld, beside_098d7d9
+from mixed import FromNew, FromOld
 
 
 class Things:
@@ -52,22 +52,4 @@ class ThingsFromOld(Things, FromOld):
 
 
 class ThingsFromNew(Things, FromNew):
-    @beside_098d7d9
-    def test_a_stopped_job_is_resumed_beside_the_release_only_by_force(self):
-        self.assert_becomes(self.nodes, lambda it: shadow(it, "car"), 404)
-        car, regional = self.connect(self.here.unit, "car"), self.here.regional
-        options = "--things", "car,van", "--document", "{}", "--stop-percent", "50"
-        regional.ctl("jobs", "add", "wipers", *options)
-        self.assert_status("QUEUED")
-        ask(car, "jobs/wipers/update", status="FAILED")
-        self.assert_becomes(self.nodes, status, "STOPPED")
-        for verb in "resume", "retry":
-            words = "ctl", "--admin", regional.admin, "jobs", verb, "wipers"
-            refused = self.site.run_program(PROGRAMS[NEW] / "verge", *words, check=False)
-            self.assertRegex(refused.stderr, "(unit|regional)-2 runs an earlier release")
-        regional.ctl("jobs", "resume", "wipers", "--force")
-        self.assert_becomes(self.here, status, "IN_PROGRESS")
-
-
-def status(node):
-    return node.api("/api/v1/jobs/wipers")["status"]
+    pass

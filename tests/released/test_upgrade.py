@@ -3,14 +3,9 @@
 from itertools import pairwise
 
 from harness import DEADLINE_SECONDS
-from mixed import NEW, OLD, PROGRAMS, Member, MixedTest, beside_098d7d9
+from mixed import NEW, OLD, PROGRAMS, MixedTest
 from state import State
 from traffic import Traffic
-
-
-def topology(node):
-    node.wait_until_ready()
-    return (node.api("/api/v1/status")["topology"] or {}).get("name")
 
 
 class Upgrade(MixedTest):
@@ -26,32 +21,6 @@ class Upgrade(MixedTest):
             self.upgrade(node, neighbour)
             self.traffic.flow()
             self.state.assert_is_at([node])
-        self.assert_all_is_intact()
-
-    @beside_098d7d9
-    def test_an_upgraded_mesh_stays_full_until_the_key_and_yields_to_an_old_node(self):
-        for node in self.nodes:
-            node.kill()
-            node.release = NEW
-            node.start()
-        self.wait_for_mesh()
-        self.traffic.flow()
-        self.assert_becomes(self.nodes, topology, "full")
-        self.assertIn("the mesh was upgraded", self.first.regional.ctl("status"))
-
-        server = self.first.regional
-        server.kill()
-        server.options += ["--set", "mesh.topology=leaves"]
-        server.start()
-        self.assert_becomes(self.nodes, topology, "leaves")
-        self.traffic.flow()
-
-        new = list(self.nodes)
-        self.nodes.append(Member(self.site, "unit-3", OLD, "rsu", 0, [server]))
-        self.assert_becomes(new, topology, "full")
-        self.wait_for_mesh()
-        self.assertIn("unit-3 runs an earlier release", server.ctl("status"))
-        self.traffic.move(dict.fromkeys(self.traffic.at(self.first.unit), self.nodes[-1]))
         self.assert_all_is_intact()
 
     def test_new_nodes_read_what_killed_old_nodes_have_stored(self):

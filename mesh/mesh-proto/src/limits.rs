@@ -2,16 +2,8 @@
 
 use std::time::Duration;
 
-/// The highest version of the wire that this program speaks. Two nodes speak the highest that both
-/// know. Version 2 speaks of regions, and passes on between nodes that do not reach each other.
+/// The version of the wire that this program speaks.
 pub const WIRE_VERSION: u16 = 2;
-
-/// The lowest version of the wire that this program speaks: that of the release before it, so that
-/// a mesh is upgraded node by node. Nodes that know none from here on are refused.
-pub const WIRE_VERSION_MIN: u16 = 1;
-
-/// From this version on nodes speak of sessions that were in their region.
-pub const WIRE_ABROAD: u16 = 2;
 
 /// Sessions that left for other regions whose logs wait until nothing can arrive any more; of others
 /// that is not waited for.
@@ -39,9 +31,6 @@ pub(crate) const TRANSIENTS_HELD_BYTES_MAX: usize = 16 << 20;
 
 /// For how long a former leaf's messages wait for a leaf that has linked to it, and not to their server.
 pub(crate) const LEAF_REACHES_SERVER_WITHIN: Duration = Duration::from_secs(10);
-
-/// Most leaves that become peers again for a node of an earlier release. A mesh with more refuses that node.
-pub(crate) const LEAVES_BESIDE_RELEASES_MAX: usize = 256;
 
 /// Longest region name, as a node id.
 pub const REGION_BYTES_MAX: usize = 63;
@@ -93,7 +82,7 @@ pub const ROUTE_OPS_KEPT: usize = 65_536;
 /// Most filters that one origin tells others; wider ones stand for the rest.
 pub const ROUTES_PER_ORIGIN_MAX: usize = 8_000_000;
 
-/// The same where some unit holds all routes of its region. Earlier releases take no more.
+/// The same where some unit holds all routes of its region.
 pub(crate) const FULL_MESH_ROUTES_MAX: usize = 1_000_000;
 
 /// So many of them are told as they are. The other places are for covers, and for groups, which have none.

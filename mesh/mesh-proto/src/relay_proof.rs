@@ -60,9 +60,6 @@ pub trait Prover: Send + Sync {
     /// # Errors
     /// [`ProofError::Own`].
     fn prove(&self, statement: &[u8]) -> Result<(Box<dyn Exchange>, Vec<u8>), ProofError>;
-
-    /// Whether a node of an earlier release, which sends no proof, may have a relayed link now.
-    fn accepts_unproven(&self) -> bool;
 }
 
 /// One end of a key exchange.

@@ -104,9 +104,8 @@ fn security_a_relayed_link_has_a_key_only_with_the_named_and_unrevoked_node() {
     let files = ["a", "b"].map(|name| (node(name), issued(dir.path(), name)));
     let [a, b] = files.each_ref().map(|(name, files)| MeshIdentity::load(name, files).unwrap());
     let revocation = Arc::clone(a.revocation());
-    let prover = |it: MeshIdentity| {
-        crate::prover::RelayProver::new(Arc::new(move || Some(it.clone())), false)
-    };
+    let prover =
+        |it: MeshIdentity| crate::prover::RelayProver::new(Arc::new(move || Some(it.clone())));
     let (a, b) = (prover(a), prover(b));
     let ((of_a, proof_a), (of_b, proof_b)) =
         (a.prove(b"open").unwrap(), b.prove(b"answer").unwrap());
@@ -122,10 +121,10 @@ fn security_a_relayed_link_has_a_key_only_with_the_named_and_unrevoked_node() {
     let tag = at_a.tag(b"1", b"frame");
     assert!(at_b.verify(b"1", b"frame", &tag));
     assert!(!at_b.verify(b"1", b"other", &tag) && !at_a.verify(b"1", b"frame", &tag));
-    assert!(at_a.is_trusted() && a.accepts_unproven());
+    assert!(at_a.is_trusted());
 
     pki::revoke(&dir.path().join("ca"), &files[1].1.cert).unwrap();
     let crl = crate::pem::Setting { name: "crl", path: files[0].1.crl.as_ref().unwrap() };
     revocation.set_file(crate::pem::read_lists(crl, revocation.authorities()).unwrap());
-    assert!(!at_a.is_trusted() && !a.accepts_unproven() && !check("b", b"answer", &proof_b));
+    assert!(!at_a.is_trusted() && !check("b", b"answer", &proof_b));
 }

@@ -284,7 +284,7 @@ fn certified(conn: &Connection) -> Result<CertifiedNode, PeerCertError> {
 
 fn kind_of(conn: &Connection) -> Option<LinkKind> {
     let data = conn.handshake_data()?.downcast::<HandshakeData>().ok()?;
-    tls::of_alpn(&data.protocol?).map(|(kind, _)| kind)
+    tls::of_alpn(&data.protocol?)
 }
 
 /// Sends this side's process and count of dials, and takes the peer's.

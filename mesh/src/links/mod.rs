@@ -427,7 +427,7 @@ fn server_config(
     identity: &MeshIdentity,
     enrols: bool,
 ) -> Result<quinn::ServerConfig, rustls::Error> {
-    let tls = tls::server_config(identity, config.version_max, enrols)?;
+    let tls = tls::server_config(identity, enrols)?;
     let crypto = QuicServerConfig::try_from(tls).map_err(|_| no_initial_suite())?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     server
@@ -444,7 +444,7 @@ fn client_config(
     identity: &MeshIdentity,
     kind: LinkKind,
 ) -> Result<quinn::ClientConfig, rustls::Error> {
-    let tls = tls::client_config(identity, kind, config.version_max)?;
+    let tls = tls::client_config(identity, kind)?;
     let crypto = QuicClientConfig::try_from(tls).map_err(|_| no_initial_suite())?;
     let mut client = quinn::ClientConfig::new(Arc::new(crypto));
     client.transport_config(Arc::new(config.dial_transport(kind)));

@@ -34,11 +34,6 @@ pub(super) struct List {
 }
 
 impl Lists {
-    /// Whether they name any certificate.
-    pub(super) fn revoke_any(&self) -> bool {
-        self.0.iter().any(|list| !list.revoked.is_empty())
-    }
-
     /// Parses lists, and checks the signatures of those whose issuer is among `authorities`.
     ///
     /// # Errors

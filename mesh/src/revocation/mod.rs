@@ -183,12 +183,6 @@ impl Revocation {
         self.state.write().noted.remove(certificate);
     }
 
-    /// Whether any certificate is known to be revoked.
-    pub(crate) fn revokes_any(&self) -> bool {
-        let state = self.state.read();
-        state.lists().into_iter().any(Lists::revoke_any) || !state.noted.is_empty()
-    }
-
     /// Whether any list comes from a file.
     pub(crate) fn has_file(&self) -> bool {
         !self.state.read().from_file.is_empty()

@@ -170,7 +170,6 @@ pub struct Realms {
     pub(crate) accounts: Mutex<Accounts>,
     usage: Mutex<BTreeMap<Box<str>, Tracked>>,
     has_older_sessions: AtomicBool,
-    has_older_nodes: AtomicBool,
     /// This node stored no older session in this incarnation or a later one.
     since: Incarnation,
 }
@@ -210,11 +209,6 @@ impl Realms {
     /// Whether this node may have stored sessions under keys without their realms in an incarnation.
     pub(crate) fn is_before(&self, incarnation: u64) -> bool {
         incarnation < u64::from(self.since)
-    }
-
-    /// Whether new sessions without a realm must be told from older ones, and can be.
-    pub(crate) fn marks_sessions(&self) -> bool {
-        self.has_older_sessions() && !self.has_older_nodes()
     }
 
     pub(crate) fn with(quotas: &[RealmQuota]) -> Self {
@@ -327,14 +321,8 @@ impl Realms {
             .collect()
     }
 
-    /// Whether a node of the mesh serves clients, and knows no realms.
-    pub(crate) fn has_older_nodes(&self) -> bool {
-        self.has_older_nodes.load(Ordering::Relaxed)
-    }
-
     /// Takes what the peers have said of themselves. That older sessions may exist is stored.
-    pub(crate) fn note_peers(&self, older_nodes: bool, older_sessions: bool, batch: &mut Batch) {
-        self.has_older_nodes.store(older_nodes, Ordering::Relaxed);
+    pub(crate) fn note_peers(&self, older_sessions: bool, batch: &mut Batch) {
         if older_sessions && !self.has_older_sessions.swap(true, Ordering::Relaxed) {
             batch.push(Op::Delete { family: Family::Meta, key: KeyBuf::from_slice(ALL_IN_REALMS) });
         }
@@ -418,7 +406,7 @@ mod tests {
         });
         store.commit(&[std::mem::take(&mut batch)], false).unwrap();
         assert!(!Realms::open(&[], &store, 1).unwrap().has_older_sessions());
-        realms.note_peers(false, true, &mut batch);
+        realms.note_peers(true, &mut batch);
         store.commit(&[batch], false).unwrap();
         assert!(Realms::open(&[], &store, 3).unwrap().has_older_sessions());
         let later = Realms::open(&[], &store, 9).unwrap();

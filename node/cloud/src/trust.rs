@@ -19,7 +19,6 @@ use verge_storage::Store;
 pub(crate) struct Trust {
     issuers: Arc<Issuers>,
     lists: CrlWatch,
-    verifies_relayed: bool,
 }
 
 impl Trust {
@@ -29,11 +28,7 @@ impl Trust {
         // The first start downloads the lists, and blocks meanwhile.
         let open = move || {
             let lists = CrlWatch::for_mesh(&config, identity.revocation())?;
-            Ok(Self {
-                issuers: Issuers::new(&config, Some(identity)),
-                lists,
-                verifies_relayed: config.mesh.verify_relayed,
-            })
+            Ok(Self { issuers: Issuers::new(&config, Some(identity)), lists })
         };
         tokio::task::spawn_blocking(open).await.map_err(|error| error.to_string())?
     }
@@ -59,7 +54,7 @@ impl Trust {
 
     /// What authenticates this process to nodes that it has no direct link to.
     pub(crate) fn prover(&self) -> Arc<RelayProver> {
-        self.issuers.prover(self.verifies_relayed)
+        self.issuers.prover()
     }
 
     /// Closes the links of revoked certificates until `stop` changes. `file` is `mesh.crl`.

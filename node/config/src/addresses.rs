@@ -43,10 +43,6 @@ section! {
         ca: Option<PathBuf> => reloaded,
         /// revocation lists for mesh certificates; a changed file is read again
         crl: Option<PathBuf> => reloaded,
-        /// refuse relayed links of earlier releases, which do not prove their identity
-        verify_relayed: bool,
-        /// highest mesh protocol version to use; nodes negotiate the highest that both know
-        wire_max: u16 = verge_mesh_proto::WIRE_VERSION,
         /// time after which an absent node is decommissioned, or never
         forget_after: Text<SpanOrNever> = never(),
         /// how long messages are kept to backfill subscriptions made during a partition

@@ -233,15 +233,6 @@ fn mesh(mesh: &MeshSection) -> Result<(), ConfigError> {
     if !mesh.is_on() {
         return Ok(());
     }
-    let known = verge_mesh_proto::WIRE_VERSION_MIN..=verge_mesh_proto::WIRE_VERSION;
-    if !known.contains(&mesh.wire_max) {
-        return wrong(format!(
-            "mesh.wire_max = {}: this release supports versions {} to {}",
-            mesh.wire_max,
-            known.start(),
-            known.end()
-        ));
-    }
     let names = mesh.join.names.len();
     if names > JOIN_NAMES_MAX {
         return wrong(format!("mesh.join: {names} host names, at most {JOIN_NAMES_MAX}"));
@@ -368,11 +359,7 @@ mod tests {
             (&["session.packet_bytes_max=10"], "session.packet_bytes_max = 10: between"),
             (&["mesh.listen=127.0.0.1:0"], "mesh.dev=true"),
             (&["mesh.listen=127.0.0.1:0", "mesh.dev=true"], ""),
-            (&["mesh.listen=127.0.0.1:0", "mesh.dev=true", "mesh.wire_max=1"], ""),
-            (
-                &["mesh.listen=127.0.0.1:0", "mesh.dev=true", "mesh.wire_max=9"],
-                "mesh.wire_max = 9: this release supports versions 1 to 2",
-            ),
+            (&["mesh.wire_max=1", "mesh.verify_relayed=false"], ""),
             (&["mesh.listen=192.0.2.1:7883", "mesh.dev=true"], "192.0.2.1:7883 is not"),
             (&["mesh.join=192.0.2.1:7883", "mesh.dev=true"], "192.0.2.1:7883 is not"),
             (

@@ -20,6 +20,9 @@ const CONFIG_FILE_BYTES_MAX: u64 = 4 << 20;
 /// Environment variables with this prefix are settings.
 const ENV_PREFIX: &str = "VERGE__";
 
+/// Keys without effect. Files, enrolments and revisions of `742e8a18` have them.
+const REMOVED: [&str; 2] = ["mesh.verify_relayed", "mesh.wire_max"];
+
 const ENROLMENT: Source = Source::Flag("enrolment");
 
 /// The source of a value that came through the mesh.
@@ -177,8 +180,8 @@ impl Loader {
     pub fn resolve(&self, default_role: Role) -> Result<Config, ConfigError> {
         let probe = profile::defaults(default_role, profile::default_node_id()).tree();
         let mut settings = Vec::with_capacity(self.settings.len());
-        for setting in self.settings.iter().cloned() {
-            settings.push(checked(setting, &probe)?);
+        for setting in self.settings.iter().filter(|setting| !REMOVED.contains(&&*setting.key)) {
+            settings.push(checked(setting.clone(), &probe)?);
         }
         // Values are merged over the profile of the role that was settled on.
         let role = last(&settings, "node.role").unwrap_or(default_role);

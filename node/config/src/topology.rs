@@ -40,7 +40,7 @@ impl fmt::Display for Topology {
 }
 
 pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
-    let MeshSection { topology, neighbours_max, idle_dead_after, .. } = &config.mesh;
+    let MeshSection { neighbours_max, idle_dead_after, .. } = &config.mesh;
     if *neighbours_max > NEIGHBOURS_LIMIT {
         return wrong(format!(
             "mesh.neighbours_max = {neighbours_max}: at most {NEIGHBOURS_LIMIT}"
@@ -48,9 +48,6 @@ pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
     }
     if !IDLE_DEAD_AFTER.contains(&idle_dead_after.0.0) {
         return wrong(format!("mesh.idle_dead_after = \"{}\": from 30s to 60s", idle_dead_after.0));
-    }
-    if *topology == Topology::Leaves && config.mesh.wire_max < 2 {
-        return wrong("mesh.topology = \"leaves\" needs a mesh.wire_max of 2 or more");
     }
     let pinned_filters = &config.retained.pinned_filters;
     if pinned_filters.len() > PINS_LIMIT {

@@ -123,15 +123,10 @@ pub(super) fn warnings(admin: &Admin) -> Vec<String> {
         tracing::debug!(filter, "a $near subscription is outside v2x.topics");
         "position: a client expects V2X messages by $near on topics outside v2x.topics, and misses them; see `verge ctl subscriptions`".to_owned()
     });
-    let ignored = unserved.has_ignored_clients.then(|| {
-        "position: clients are beyond v2x.node_range_m, and nodes of an earlier release send them no warnings"
-            .to_owned()
-    });
     let addresses = admin.listeners.address_problems().into_iter();
     unlocated
         .into_iter()
         .chain(unread)
-        .chain(ignored)
         .chain(addresses.map(|it| format!("listeners: {it}")))
         .collect()
 }

@@ -18,17 +18,12 @@ use verge_service::admin::page::ApiError;
 
 use super::Shared;
 
-/// Deprecated, because Prometheus's base unit is the second.
-const STALLED_MICROS: &str = "storage_stalled_microseconds_total";
-
 pub(super) const CONTENT_TYPE: [(header::HeaderName, &str); 1] =
     [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct MetricsQuery {
-    /// `false` leaves out the metrics that another name has replaced.
-    deprecated: Option<bool>,
     /// `false` leaves out the series about roadside peers, which grow with the mesh, except their backlog.
     peers: Option<bool>,
 }
@@ -130,11 +125,6 @@ pub(super) async fn metrics(
         "Sessions of this node, connected or offline",
         sessions as usize,
     ));
-    let stalled = counters.iter().position(|it| it.name == STALLED_MICROS);
-    let value = stalled.map_or(0.0, |at| counters[at].value as f64 / 1e6);
-    let help = "Time for which writes waited for flushes and compactions";
-    gauges.push(Gauge { name: "storage_stalled_seconds_total", help, value });
-    counters.retain(|it| it.name != STALLED_MICROS || query.deprecated != Some(false));
     let value = admin.shared.spans.dropped.load(Ordering::Relaxed);
     let help = "Spans that were not exported";
     counters.push(Metric { name: "spans_dropped_total", help, labels: Vec::new(), value });

@@ -5,8 +5,8 @@ use verge_broker_core::shared::NodeShared;
 use verge_config::Config;
 use verge_mesh_proto::{MeshCore, StoredCopies, StoredTopology};
 use verge_model::{Now, Role};
-use verge_service::mesh::leaves::{self, TopologyError};
-use verge_storage::Store;
+use verge_service::mesh::leaves;
+use verge_storage::{Store, StoreError};
 
 use crate::access::Access;
 use crate::mailbox::hub::HubMailbox;
@@ -35,7 +35,7 @@ impl Setup {
         shared: &NodeShared,
         (access, hub): (&Access, &HubMailbox),
         store: &dyn Store,
-    ) -> Result<Option<Self>, TopologyError> {
+    ) -> Result<Option<Self>, StoreError> {
         let Some(stored) = leaves::load(config, store)? else { return Ok(None) };
         let copies = StoredCopies::load(store)?;
         shared.use_leaves(config.node.role, &stored);

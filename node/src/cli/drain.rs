@@ -98,11 +98,8 @@ pub(super) fn run(args: &CtlArgs, drain: &DrainArgs) -> Result<(), Failure> {
 
 /// Whether nothing more will leave a node that is not empty.
 pub(super) fn has_failed(answer: &Value, progress: &mut Progress) -> bool {
-    match answer["held"]["total"].as_u64() {
-        Some(total) => progress.has_stalled(total, instant()) || answer["stranded"] == true,
-        // An earlier release.
-        None => answer["alone"] == true,
-    }
+    let total = answer["held"]["total"].as_u64().unwrap_or_default();
+    progress.has_stalled(total, instant()) || answer["stranded"] == true
 }
 
 /// Fails with the names of what a node holds, if it holds anything.

@@ -21,13 +21,12 @@ use verge_service::fleet::{Managed, found_mesh};
 use super::check::FileOnly;
 
 /// The mesh's first revision, beside its listeners.
-const SECURE: [(&str, &str); 6] = [
+const SECURE: [(&str, &str); 5] = [
     ("auth.allow_anonymous", "never"),
     ("auth.chain", r#"[{ type = "builtin" }]"#),
     ("authz.sources", r#"[{ type = "builtin" }]"#),
     ("authz.no_match", "deny"),
     ("fleet.grants", "enforce"),
-    ("mesh.verify_relayed", "true"),
 ];
 
 /// What `--vehicles` adds to it, or replaces.

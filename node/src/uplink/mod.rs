@@ -32,7 +32,7 @@ use verge_storage::{Batch, LogKey, Store, StoreError};
 use self::copies::Copies;
 pub(crate) use self::packing::Route;
 use self::packing::{Job, Packing, Wanted};
-use self::read::{Request, Strip};
+use self::read::Request;
 use self::stream::Stream;
 
 /// Bytes of sent rows that are kept for a stream without `uplink.backlog_bytes_max`.
@@ -74,8 +74,6 @@ pub(crate) struct Uplink {
     streams: BTreeMap<u16, Option<Stream>>,
     /// The nodes of the cloud tier, and whether each has a link.
     peers: BTreeMap<NodeKey, bool>,
-    /// Those that take the principal with a row's ClientId.
-    with_principals: BTreeSet<NodeKey>,
     /// The streams of which a peer wants [acknowledged rows](Wish::AllRows) too.
     rewinders: BTreeSet<(NodeKey, u16)>,
     copies: Copies,
@@ -100,12 +98,11 @@ impl Uplink {
         store: Arc<dyn Store>,
     ) -> Result<(Self, mpsc::Receiver<RowsRead>), StoreError> {
         let (read, rows) = mpsc::channel(READS_MAX);
-        let (streams, peers, with_principals, rewinders, copies, packing, now) = <_>::default();
+        let (streams, peers, rewinders, copies, packing, now) = <_>::default();
         let runs = Runs::load(&*store)?;
         let mut this = Self {
             streams,
             peers,
-            with_principals,
             rewinders,
             copies,
             shared: None,
@@ -171,14 +168,6 @@ impl Uplink {
             let copies = self.copies.of(number).filter(|_| with_copies);
             stream.handle_link_up(peer, copies.and_then(SentRows::first), now);
         }
-    }
-
-    /// Says whether a node of the cloud tier reads principals, before its link is up.
-    pub(crate) fn set_principals(&mut self, peer: NodeKey, reads_them: bool) {
-        match reads_them {
-            true => self.with_principals.insert(peer),
-            false => self.with_principals.remove(&peer),
-        };
     }
 
     /// Packs the batches on the link that is about to be up.
@@ -398,12 +387,6 @@ impl Uplink {
     }
 
     fn begin_read(&self, Wanted { peer, stream, from, run, rows_max, bytes_max }: Wanted) {
-        let strip = match stream {
-            UPLINK_STREAM if self.with_principals.contains(&peer) => Strip::Nothing,
-            UPLINK_STREAM => Strip::Principals,
-            _ if self.packing.is_packed(peer) => Strip::Nothing,
-            _ => Strip::Marks,
-        };
         let sent = self.copies.of(stream).filter(|_| self.rewinders.contains(&(peer, stream)));
         // A peer that has no row of a run asks from 1 on, where the rows of earlier runs are.
         let (range, run, log) =
@@ -411,7 +394,7 @@ impl Uplink {
         let shared = self.shared.as_ref().filter(|_| stream != UPLINK_STREAM);
         let (corrections, sent) =
             (shared.map(|it| it.row_corrections()).unwrap_or_default(), sent.cloned());
-        let request = Request { log, range, rows_max, bytes_max, strip, corrections, sent };
+        let request = Request { log, range, rows_max, bytes_max, corrections, sent };
         let (store, done) = (Arc::clone(&self.store), self.read.clone());
         tokio::task::spawn_blocking(move || {
             let rows = request.run(&*store).unwrap_or_else(|error| {

@@ -123,11 +123,6 @@ impl Packing {
         self.links.insert(peer, Link { number, packer, credit, ..Link::default() });
     }
 
-    /// Whether a peer unpacks, as all do that read the marks of rows.
-    pub(super) fn is_packed(&self, peer: NodeKey) -> bool {
-        self.links.contains_key(&peer)
-    }
-
     pub(super) fn link_down(&mut self, peer: NodeKey) {
         self.links.remove(&peer);
         self.ready.retain(|(to, _)| *to != peer);

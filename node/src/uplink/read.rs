@@ -3,9 +3,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use verge_broker_types::row_marks::{Corrections, RowMarks};
+use verge_broker_types::row_marks::Corrections;
 use verge_mesh_proto::uplink::{ENCODING_ZSTD_ROWS, EncodedRows, encode_rows};
-use verge_model::client_id_of;
 use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::sent_rows::SentRows;
 use verge_storage::{LogKey, Store, StoreError};
@@ -13,20 +12,11 @@ use verge_storage::{LogKey, Store, StoreError};
 /// zstd's level: above it, time grows faster than the batch shrinks.
 const COMPRESSION_LEVEL: i32 = 3;
 
-/// What an earlier release of the cloud tier must not get.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Strip {
-    Nothing,
-    Principals,
-    Marks,
-}
-
 pub(super) struct Request {
     pub(super) log: LogKey,
     pub(super) range: Range<u64>,
     pub(super) rows_max: usize,
     pub(super) bytes_max: usize,
-    pub(super) strip: Strip,
     pub(super) corrections: Corrections,
     /// Where to look for rows that the log no longer has.
     pub(super) sent: Option<SentRows>,
@@ -53,7 +43,7 @@ impl Request {
                 (rows, last)
             }
         };
-        rows.retain_mut(|(seq, row)| *seq <= last && self.strip.apply(row));
+        rows.retain(|(seq, _)| *seq <= last);
         store.sync()?;
         let raw = encode_rows(&rows);
         let io = |detail: String| StoreError::Io { detail };
@@ -70,25 +60,6 @@ impl Request {
         {
             *row = OutboxRecord { client_id: self.corrections.apply(&record), ..record }.encode();
         }
-    }
-}
-
-impl Strip {
-    /// Returns false for a row that is left out.
-    fn apply(self, row: &mut Bytes) -> bool {
-        let record = (self != Self::Nothing).then(|| OutboxRecord::decode(row).ok());
-        let Some(record) = record.flatten() else { return true };
-        let client_id = match self {
-            Self::Marks
-                if RowMarks::parse(&record.client_id, record.published_at).after.is_some() =>
-            {
-                return false;
-            }
-            Self::Marks => RowMarks::strip(&record.client_id).into(),
-            Self::Principals | Self::Nothing => client_id_of(&record.client_id),
-        };
-        *row = OutboxRecord { client_id, ..record }.encode();
-        true
     }
 }
 
@@ -128,7 +99,6 @@ mod tests {
             range,
             rows_max: 3,
             bytes_max: 1 << 20,
-            strip: Strip::Nothing,
             corrections: Corrections::default(),
             sent: None,
         }
@@ -155,13 +125,6 @@ mod tests {
             store.log_bounds(LOG).unwrap().next > read.last,
             "what has left is not numbered again"
         );
-    }
-
-    #[test]
-    fn an_earlier_release_gets_no_marks_and_no_barrier() {
-        let store = store_with(&["r\t1", "\t0,a,b,c", "r"]);
-        let read = Request { strip: Strip::Marks, ..request(1..9) }.run(&store).unwrap().unwrap();
-        assert_eq!(rows(&read), [1, 3].map(|seq| (seq, record(seq, "r"))));
     }
 
     #[test]

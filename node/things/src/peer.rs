@@ -105,11 +105,6 @@ impl Peer {
         Self { linked_at, is_regional, is_near, ..Self::default() }
     }
 
-    /// Whether it runs an earlier release.
-    pub(crate) fn is_earlier(&self) -> bool {
-        self.hello.is_some() && !self.exchange.is_understood
-    }
-
     pub(crate) fn run(&self) -> Option<u64> {
         self.hello.as_ref().map(|it| it.run)
     }

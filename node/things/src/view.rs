@@ -30,8 +30,6 @@ pub struct Overview {
     pub is_settling: bool,
     /// The linked replicas that it uses, the nearest first.
     pub replicas: Vec<NodeKey>,
-    /// A linked node of an earlier release, which knows no resumption or retry.
-    pub earlier_peer: Option<NodeKey>,
     pub shadows: u64,
     /// Those, the deleted ones and the executions.
     pub documents: u64,

@@ -1,4 +1,4 @@
-//! Warnings as commit `8e8271c` stores and forwards them: as retained messages.
+//! Warnings as retained messages: `$warnings/` lists them so, and 0.1.0 has stored them so.
 //!
 //! | part | holds |
 //! |---|---|

@@ -12,7 +12,6 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -20,7 +19,7 @@ use verge_model::component::Status;
 use verge_model::{Circle, Millis, NodeKey, Now};
 use verge_storage::Batch;
 
-use super::record::{Id, Record, Subject};
+use super::record::{Id, Record};
 use super::table::units;
 use super::{Change, Event};
 use crate::Host;
@@ -54,8 +53,6 @@ pub enum Frame {
 #[derive(Debug)]
 pub enum Output {
     Send(NodeKey, Frame),
-    /// A warning for a node of an earlier release, and whether it has changed since their link came up.
-    Legacy(NodeKey, Arc<Record>, bool),
     Learnt(Box<Change>),
 }
 
@@ -67,8 +64,6 @@ struct Peer {
     awaited_since: Option<Millis>,
     /// The records that it has offered, and that have not come yet.
     asked: BTreeSet<Id>,
-    /// For a node of an earlier release: the last change before the link came up.
-    legacy_from: Option<u64>,
 }
 
 impl Peer {
@@ -94,9 +89,8 @@ pub struct Repair {
 }
 
 impl Repair {
-    pub fn link_up(&mut self, peer: NodeKey, is_legacy: bool, host: &dyn Host, now: Now) {
-        let legacy_from = is_legacy.then(|| host.warnings().table.read().head);
-        self.peers.insert(peer, Peer { legacy_from, ..Peer::default() });
+    pub fn link_up(&mut self, peer: NodeKey, host: &dyn Host, now: Now) {
+        self.peers.insert(peer, Peer::default());
         self.proceed(peer, host, now);
     }
 
@@ -228,8 +222,7 @@ impl Repair {
             page.extend(record.as_deref().cloned());
         }
 
-        let upto =
-            self.heads.back().filter(|_| peer.legacy_from.is_none()).map_or(table.head, |it| *it);
+        let upto = self.heads.back().map_or(table.head, |it| *it);
         let (mut offer, mut examined) = (Vec::new(), 0);
         for (seq, id, entry) in
             table.changes_after(peer.cursor).take_while(|(seq, ..)| *seq <= upto)
@@ -247,17 +240,11 @@ impl Repair {
                 if is_hint { !is_concerned && !host.serves_all() } else { is_concerned };
             if is_offered && record.may_reach(to, host) {
                 offer.push((id, entry.digest, is_concerned));
-                if let Some(from) = peer
-                    .legacy_from
-                    .filter(|_| is_concerned && record.key.subject == Subject::Warning)
-                {
-                    self.outputs.push_back(Output::Legacy(to, Arc::clone(record), seq > from));
-                }
             }
         }
         if page.is_empty() && offer.is_empty() {
             peer.cursor = peer.cursor.max(upto);
-        } else if peer.legacy_from.is_none() {
+        } else {
             peer.awaited_since = Some(now.mono);
             let frame = if page.is_empty() { Frame::Offer(offer) } else { Frame::Records(page) };
             self.outputs.push_back(Output::Send(to, frame));

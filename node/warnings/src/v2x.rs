@@ -175,7 +175,7 @@ impl V2x {
             && self.warnings.holders.lock().note_dropped(no, &message.payload, now)
     }
 
-    /// Whether a topic or filter is one under which earlier releases forward warnings.
+    /// Whether a topic or filter is one under which warnings are listed, and nobody publishes.
     pub fn reserves(&self, topic: &str) -> bool {
         self.is_on() && topic.starts_with(legacy::PREFIX)
     }

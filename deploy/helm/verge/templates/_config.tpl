@@ -59,7 +59,6 @@ mesh:
   {{- if .Values.mesh.crl }}
   crl: /etc/verge/mesh-ca/crl.pem
   {{- end }}
-  verify_relayed: true
 fleet:
   grants: {{ default "enforce" .Values.mesh.grants }}
 settings:

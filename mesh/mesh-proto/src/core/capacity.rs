@@ -1,11 +1,10 @@
 //! Raises a server's limits to those of a city while all units are [leaves](crate::leaves).
 //!
-//! A unit that is no leaf holds all routes and settings, and an earlier release refuses more than it could have.
+//! A unit that is no leaf holds all routes and settings.
 
 use verge_model::Role;
 
 use super::MeshCore;
-use crate::limits::FULL_MESH_ROUTES_MAX;
 use crate::settings::{FULL_MESH_SETTINGS_MAX, SETTINGS_MAX};
 
 impl MeshCore {
@@ -18,7 +17,7 @@ impl MeshCore {
         }
     }
 
-    /// The members may have changed. `allows_leaves`: no key and no release keeps units from being leaves.
+    /// The members may have changed. `allows_leaves`: no key keeps units from being leaves.
     pub(super) fn review_capacity(&mut self, allows_leaves: bool) {
         let Some(state) = self.leaves.as_mut().filter(|_| self.own.role == Role::Regional) else {
             return;
@@ -34,11 +33,5 @@ impl MeshCore {
         self.regions.set_for_servers(has_only_leaves);
         self.registry.make_room_for(own_leaves);
         self.wills.make_room_for(own_leaves);
-    }
-
-    /// Whether this node has more to tell than an earlier release takes.
-    pub(super) fn exceeds_full_mesh(&self) -> bool {
-        self.own_routes.told().max(self.regions.union_len()) > FULL_MESH_ROUTES_MAX
-            || self.settings.len() > FULL_MESH_SETTINGS_MAX
     }
 }

@@ -117,7 +117,7 @@ impl MeshCore {
     /// A server that answers, and can route for this unit.
     #[must_use]
     pub fn detour(&self) -> Option<NodeKey> {
-        self.servers().find(|server| self.answers(*server) && !self.membership.is_unaware(*server))
+        self.servers().find(|server| self.answers(*server))
     }
 
     /// Asks for a barrier behind all that has been planned so far.

@@ -14,7 +14,7 @@ use crate::membership::TWINS;
 use crate::output::{Lane, LinkKind, Output};
 use crate::regions::region_key;
 use crate::wire::{Features, Frame, Hello};
-use crate::{Addresses, MEMBERS_MAX, NodeInfo, WIRE_ABROAD, WIRE_VERSION_MIN};
+use crate::{Addresses, MEMBERS_MAX, NodeInfo, WIRE_VERSION};
 
 const COPIED: &str = "this node's data directory is a copy, and needs a new log id";
 
@@ -45,10 +45,7 @@ impl MeshCore {
         self.end_link(key, kind, now);
         self.fx.set_link(key, kind, LinkState::Greeting);
         self.note_greeting(key, kind);
-        let mut frame = self.hello_for(key);
-        if self.version_max > WIRE_VERSION_MIN {
-            frame = self.starts.after(frame, key);
-        }
+        let frame = self.starts.after(self.hello_for(key), key);
         self.fx.push(Output::Hello { peer: key, kind, frame });
         self.settle();
     }
@@ -56,16 +53,14 @@ impl MeshCore {
     /// This node's greeting.
     pub(super) fn hello_for(&self, peer: NodeKey) -> Bytes {
         let hello = Hello {
-            version: WIRE_VERSION_MIN,
-            version_max: self.version_max,
+            version: 1,
+            version_max: WIRE_VERSION,
             info: NodeInfo { mesh_addr: self.first_addr, ..self.own.clone() },
             routes: self.replicas.head(peer),
             received: self.receivers.greeting(peer),
             known_incarnation: self.membership.known_incarnation(peer),
         };
-        let frame = Frame::Hello(hello).encode();
-        let features = self.features.with_mode(self.mode());
-        if self.version_max > WIRE_VERSION_MIN { features.after(&frame) } else { frame }
+        self.features.with_mode(self.mode()).after(&Frame::Hello(hello).encode())
     }
 
     /// A dial of `addr` reached `peer` and made no new link: the peer is linked already, or another
@@ -121,15 +116,18 @@ impl MeshCore {
                 return;
             }
         };
+        let Some(theirs) = features.mode() else {
+            return self.refuse_greeting(peer, kind, LinkRefusal::Release.to_string(), now);
+        };
         let is_copy = self.is_copy(key, &hello);
         if is_copy {
             self.close_other_links(key, kind, now);
         }
-        let (ours, theirs) = (self.take_greeting(key, kind), features.mode());
+        let ours = self.take_greeting(key, kind);
         let is_leaf =
             self.leaves.is_some() && hello.info.role == Role::Rsu && theirs.is_leaf_to(ours);
         let accepted = hello
-            .validate(&self.own, self.version_max)
+            .validate(&self.own)
             .and_then(|()| if self.settings.is_revoked(key) { Err(REVOKED.into()) } else { Ok(()) })
             .and_then(|()| if is_copy { Err(COPIED.into()) } else { Ok(()) })
             .and_then(|()| self.check_modes(ours, theirs).map_err(|it| it.to_string()))
@@ -141,16 +139,20 @@ impl MeshCore {
             if reason.starts_with(TWINS) && self.twins.len() < MEMBERS_MAX {
                 self.twins.insert(key, hello.info.mesh_addr);
             }
-            self.fx.set_link(key, kind, LinkState::Down);
-            self.refuse(peer.clone(), kind, reason);
-            self.membership.link_down(key, now.mono, &self.fx);
-            self.settle();
-            return;
+            return self.refuse_greeting(peer, kind, reason, now);
         }
         self.note_features(&hello.info, features);
         self.take_first_shape(theirs, now);
         self.establish(key, kind, hello, is_leaf, now);
         self.review_spare_links(key, now);
+        self.settle();
+    }
+
+    fn refuse_greeting(&mut self, peer: &NodeId, kind: LinkKind, reason: String, now: Now) {
+        self.take_greeting(peer.key(), kind);
+        self.fx.set_link(peer.key(), kind, LinkState::Down);
+        self.refuse(peer.clone(), kind, reason);
+        self.membership.link_down(peer.key(), now.mono, &self.fx);
         self.settle();
     }
 
@@ -202,20 +204,19 @@ impl MeshCore {
 
     fn establish(&mut self, peer: NodeKey, kind: LinkKind, hello: Hello, is_leaf: bool, now: Now) {
         self.note_time(now);
-        let agreed = hello.agreed(self.version_max);
         let Hello { info, routes, received, known_incarnation, .. } = hello;
         if info.region != self.own.region {
-            let is_home = agreed >= WIRE_ABROAD && info.role == Role::Regional;
+            let is_home = info.role == Role::Regional;
             let region = region_key(&info.region);
             self.registry.place_abroad(peer, region, is_home && self.own.serves_clients());
-            if agreed >= WIRE_ABROAD && info.role == Role::Rsu && !is_leaf {
+            if info.role == Role::Rsu && !is_leaf {
                 self.registry.note_unit_abroad(peer);
             }
         }
         self.fx.set_link(peer, kind, LinkState::Established);
         if self.fx.is_relayed(peer, kind) {
             self.fx.push(Output::Relayed { peer, kind, up: true });
-        } else if [self.own.role, info.role].contains(&Role::Rsu) && self.reads_packed(peer) {
+        } else if [self.own.role, info.role].contains(&Role::Rsu) && self.leaves.is_some() {
             // Between servers, bytes cost less than compressing them.
             self.fx.packing.link_up(peer, kind);
         }
@@ -259,7 +260,7 @@ impl MeshCore {
         if kind == LinkKind::Fast {
             self.grants_link_up(peer);
             self.leaf_link_up(peer);
-            self.topology_link_up(peer, now.mono);
+            self.topology_link_up(peer);
             self.fx.send(peer, Lane::Control, &Frame::Service(self.service));
             let departures = self.membership.departures_for(peer);
             if !departures.is_empty() {

@@ -62,7 +62,6 @@ use crate::effects::Effects;
 use crate::forward::{Carries, Flushes, Receivers, Senders, Sweeps};
 use crate::limits::{
     CLOCK_PERIOD, LOOKUP_PATIENCE, MEMBERS_HEARD_WITHIN, RELAY_PERIOD, REPAIR_PERIOD, WILL_KEEPERS,
-    WIRE_VERSION, WIRE_VERSION_MIN,
 };
 use crate::membership::Membership;
 use crate::output::{LinkKind, Output, Ticket};
@@ -134,8 +133,6 @@ pub struct MeshCore {
     /// The same for webhooks.
     for_webhooks: Option<(NodeKey, bytes::Bytes)>,
     channels: std::collections::VecDeque<channels::ChannelEvent>,
-    /// The highest version this node speaks.
-    version_max: u16,
     /// How this node serves, as it told the others.
     service: Service,
 }
@@ -234,12 +231,11 @@ impl MeshCore {
             relays: true,
             next_way: seed,
             prover: None,
-            features: Features::PRINCIPALS.with(Features::WARNINGS),
+            features: Features::ALWAYS,
             warnings: None,
             for_webhooks: None,
             channels: <_>::default(),
             peer_features: BTreeMap::new(),
-            version_max: WIRE_VERSION,
             service: Service::default(),
             own,
         };
@@ -282,12 +278,6 @@ impl MeshCore {
     /// zero. That tells the age of a route that is older than the process.
     pub fn time_late_routes_from(&mut self, before_zero: std::time::Duration) {
         self.replicas.clocks.history = before_zero;
-    }
-
-    /// Speaks no version of the wire above `version`, as a node of an earlier release does; to be
-    /// said before the first link is up.
-    pub fn speak_at_most(&mut self, version: u16) {
-        self.version_max = version.clamp(WIRE_VERSION_MIN, WIRE_VERSION);
     }
 
     /// The batch of `ticket`, and all before it, is committed.

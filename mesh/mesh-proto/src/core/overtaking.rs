@@ -58,9 +58,7 @@ impl MeshCore {
         if !was_leaf || !self.is_leaf(peer) {
             return;
         }
-        let is_asked = |server: &NodeKey| {
-            self.fx.established(*server, LinkKind::Fast) && !self.membership.is_unaware(*server)
-        };
+        let is_asked = |server: &NodeKey| self.fx.established(*server, LinkKind::Fast);
         let servers = BTreeSet::from_iter(self.servers().filter(is_asked));
         let Some(leaves) = self.leaves.as_mut().filter(|_| !servers.is_empty()) else { return };
         leaves.overtaking.awaited.insert(peer, servers.clone());

@@ -63,11 +63,9 @@ impl MeshCore {
 
     /// Ends the relayed links of peers that may no longer have one.
     fn end_untrusted_ways(&mut self, now: Now) {
-        let Some(prover) = &self.prover else { return };
         let untrusted = self.fx.ways().filter_map(|(link, way)| {
             let is_trusted = match &mut way.protection {
-                Protection::None => prover.accepts_unproven(),
-                Protection::Opening(..) => true,
+                Protection::None | Protection::Opening(..) => true,
                 Protection::Keyed(key, _) => key.is_trusted(),
             };
             (!is_trusted).then_some(*link)
@@ -252,8 +250,7 @@ impl MeshCore {
         theirs: &[u8],
     ) -> Result<(Bytes, Option<(Box<dyn Exchange>, Vec<u8>)>), ProofError> {
         let hello = self.hello_for(peer);
-        let has_features = Features::of(&hello).0.has(Features::PRINCIPALS);
-        let Some(prover) = self.prover.as_ref().filter(|_| has_features) else {
+        let Some(prover) = &self.prover else {
             return Ok((hello, None));
         };
         let (exchange, proof) = prover.prove(&statement(peer, word, &hello, theirs))?;
@@ -275,13 +272,8 @@ impl MeshCore {
                     statement(self.own.key(), word, &hello[..hello.len() - proof.len()], ours);
                 exchange.finish(Proven::new(peer, &said, proof)).map(Protection::keyed)
             }
-            // A relay could leave out the proof of a node that is known to make one.
-            None => match &self.prover {
-                Some(it) if !it.accepts_unproven() || self.knows_principals(peer.key()) => {
-                    Err(ProofError::Missing)
-                }
-                Some(_) | None => Ok(Protection::None),
-            },
+            None if self.prover.is_some() => Err(ProofError::Missing),
+            None => Ok(Protection::None),
         };
         let sought = self.sought.get_mut(&(peer.key(), word.lane().link()));
         if let Err(cause) = &checked {
@@ -318,10 +310,7 @@ impl MeshCore {
             return Ok(());
         }
         let (word, (_, theirs)) = (Word::Answer(kind), Features::of(&hello));
-        let answer = match theirs {
-            [] => Ok((self.hello_for(from), None)),
-            _ => self.proven_hello(from, word, theirs),
-        };
+        let answer = self.proven_hello(from, word, theirs);
         let Ok((answer, proven)) = answer else { return Ok(()) };
         let (peer, exchange) = (&greeting.info.node_id, proven.map(|(exchange, _)| exchange));
         let Some(protection) = self.check_proof(peer, (Word::Open(kind), &hello), exchange, &[])

@@ -117,7 +117,11 @@ impl MeshCore {
     }
 
     pub(super) fn settings_link_up(&mut self, peer: NodeKey) {
-        let can_fetch = self.peer_features.get(&peer).is_some_and(|it| it.mode().is_on_demand());
+        let can_fetch = self
+            .peer_features
+            .get(&peer)
+            .and_then(|features| features.mode())
+            .is_some_and(crate::wire::Mode::is_on_demand);
         if (can_fetch || self.must_stay_leaf(peer)) && self.is_leaf(peer) {
             self.settings.begin_on_demand(peer, &mut self.fx);
         }

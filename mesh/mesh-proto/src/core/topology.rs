@@ -11,7 +11,7 @@ use crate::config::NodeInfo;
 use crate::effects::LinkState;
 use crate::leaves::choice::{self, Obstacle, Stance, Verdict, Voter};
 use crate::leaves::stored::{Shape, StoredTopology};
-use crate::limits::{LEAVES_BESIDE_RELEASES_MAX, MEMBERS_MAX};
+use crate::limits::MEMBERS_MAX;
 use crate::output::{Lane, LinkKind, Output};
 use crate::wire::{Frame, Mode, TopologyFrame};
 
@@ -28,14 +28,10 @@ pub(super) enum LinkRefusal {
     Changing,
     #[error("a leaf links only to the servers of its region and to its neighbours")]
     Spare,
-    #[error("this unit is a leaf, which earlier releases do not know: join at a regional node")]
-    Leaf,
     #[error(
-        "the mesh has over {LEAVES_BESIDE_RELEASES_MAX} leaves, which earlier releases do not know: upgrade the node"
+        "a node of a release before 742e8a18, or with mesh.wire_max = 1, cannot link: upgrade it through 742e8a18, without that key"
     )]
-    TooManyLeaves,
-    #[error("the mesh has more filters or settings than earlier releases take: upgrade the node")]
-    TooLarge,
+    Release,
 }
 
 #[derive(Debug)]
@@ -155,7 +151,7 @@ impl MeshCore {
 
     /// What this node would greet with now.
     pub(super) fn mode(&self) -> Mode {
-        let Some(leaves) = &self.leaves else { return Mode::Unaware };
+        let Some(leaves) = &self.leaves else { return Mode::Peer };
         let (topology, on_demand) = (&leaves.topology, self.settings.can_fetch());
         match topology.stored.shape {
             Shape::New => Mode::New { on_demand },
@@ -180,15 +176,8 @@ impl MeshCore {
 
     pub(super) fn check_modes(&self, ours: Mode, theirs: Mode) -> Result<(), LinkRefusal> {
         let is_leaf = self.mode().is_leaf_to(theirs);
-        let leaves = || self.membership.voters().filter(|member| member.is_leaf).count();
         if self.is_sealed() || is_leaf != ours.is_leaf_to(theirs) {
             Err(LinkRefusal::Changing)
-        } else if theirs == Mode::Unaware && is_leaf {
-            Err(LinkRefusal::Leaf)
-        } else if theirs == Mode::Unaware && leaves() > LEAVES_BESIDE_RELEASES_MAX {
-            Err(LinkRefusal::TooManyLeaves)
-        } else if theirs == Mode::Unaware && self.exceeds_full_mesh() {
-            Err(LinkRefusal::TooLarge)
         } else {
             Ok(())
         }
@@ -260,15 +249,9 @@ impl MeshCore {
     }
 
     /// A fast link is established, and the peer has its roster.
-    pub(super) fn topology_link_up(&mut self, peer: NodeKey, now: Millis) {
+    pub(super) fn topology_link_up(&mut self, peer: NodeKey) {
         if self.leaves.is_none() {
             return;
-        }
-        if self.peer_features.get(&peer).is_some_and(|it| it.mode() == Mode::Unaware) {
-            let (stance, version) = (Stance::Unaware, self.membership.version_of(peer));
-            let voter = Voter { node: peer, is_regional: false, is_leaf: false, stance };
-            self.membership.note_state(voter, version, now, &mut self.fx);
-            return self.review_topology();
         }
         if self.may_reshape(peer) {
             self.review_topology();
@@ -319,8 +302,6 @@ impl MeshCore {
                 if is_own_server {
                     leaves.topology.verdicts.insert(peer, verdict);
                 }
-                // Only the handshake can show that, and it would end the leaves of the whole mesh.
-                let stance = if stance == Stance::Unaware { Stance::Unknown } else { stance };
                 let is_leaf = is_leaf && is_unit || stays_leaf;
                 let voter = Voter { node: peer, is_regional: false, is_leaf, stance };
                 let is_news = self.membership.note_state(voter, version, now, &mut self.fx);
@@ -493,20 +474,6 @@ impl MeshCore {
     }
 
     pub(super) fn send_topology(&mut self, to: NodeKey, frame: TopologyFrame) {
-        self.send_topology_on(to, Lane::Control, frame);
-    }
-
-    /// Returns false if the peer's release does not know such frames.
-    pub(super) fn send_topology_on(
-        &mut self,
-        to: NodeKey,
-        lane: Lane,
-        frame: TopologyFrame,
-    ) -> bool {
-        let is_aware = self.peer_features.get(&to).is_some_and(|it| it.mode() != Mode::Unaware);
-        if is_aware {
-            self.fx.send(to, lane, &Frame::Topology(frame));
-        }
-        is_aware
+        self.fx.send(to, Lane::Control, &Frame::Topology(frame));
     }
 }

@@ -177,8 +177,10 @@ impl MeshCore {
     fn ask_to_pause(&mut self, now: Millis) {
         let Some(round) = self.leaves.as_ref().map(|leaves| leaves.change.round()) else { return };
         let routes = |lane: Lane| self.fx.peers(lane.link()).map(move |to| Route { to, lane });
-        let mut unanswered = BTreeSet::from_iter(Lane::ALL.into_iter().flat_map(routes));
-        unanswered.retain(|it| self.send_topology_on(it.to, it.lane, TopologyFrame::Pause(round)));
+        let unanswered = BTreeSet::from_iter(Lane::ALL.into_iter().flat_map(routes));
+        for route in &unanswered {
+            self.fx.send(route.to, route.lane, &Frame::Topology(TopologyFrame::Pause(round)));
+        }
         if let Some(leaves) = &mut self.leaves {
             unanswered.iter().for_each(|route| leaves.transients.pause(*route, now));
             let until = now + PAUSED_WITHIN;
@@ -191,7 +193,7 @@ impl MeshCore {
             leaves.change.note_announced(unit, now);
             leaves.transients.pause(Route { to: unit, lane }, now);
         }
-        self.send_topology_on(unit, lane, TopologyFrame::Paused(round));
+        self.fx.send(unit, lane, &Frame::Topology(TopologyFrame::Paused(round)));
     }
 
     /// Sends the held messages whose links are back, and gives up those whose links are overdue.

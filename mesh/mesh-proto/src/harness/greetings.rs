@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use verge_model::{Millis, NodeId, Now, Role, UnixMillis};
 
-use crate::wire::{Frame, Hello};
+use crate::wire::{Features, Frame, Hello, Mode};
 use crate::{
     Lane, LinkKind, MeshConfig, MeshCore, NodeInfo, Output, Restored, RouteHead, WIRE_VERSION,
-    WIRE_VERSION_MIN,
 };
 
 const NOW: Now = Now { mono: Millis(1_000), wall: UnixMillis(1_000) };
@@ -40,7 +39,7 @@ fn core() -> MeshCore {
 fn hello(name: &str) -> Hello {
     let info = NodeInfo { mesh_addr: "10.0.0.2:14600".parse().unwrap(), ..config(name).info() };
     Hello {
-        version: WIRE_VERSION_MIN,
+        version: 1,
         version_max: WIRE_VERSION,
         info,
         routes: None,
@@ -56,7 +55,8 @@ fn greet(core: &mut MeshCore, kind: LinkKind, hello: Hello) -> Vec<String> {
 
 fn greet_as(core: &mut MeshCore, peer: &NodeId, kind: LinkKind, hello: Hello) -> Vec<String> {
     core.handle_link_up(peer, kind, hello.info.mesh_addr, NOW);
-    core.handle_hello(peer, kind, Frame::Hello(hello).encode(), NOW);
+    let features = Features::ALWAYS.with_mode(Mode::Peer);
+    core.handle_hello(peer, kind, features.after(&Frame::Hello(hello).encode()), NOW);
     transcript(core)
 }
 
@@ -84,10 +84,10 @@ fn who_may_not_be_talked_to_is_told_why() {
         ["refused own Fast: the address leads back here, or another node has this node's name"]
     );
 
-    let version = Hello { version: 9, version_max: 9, ..hello("b") };
+    let version = Hello { version: 9, version_max: 10, ..hello("b") };
     assert_eq!(
         greet(&mut core(), LinkKind::Fast, version),
-        ["refused b Fast: it speaks mesh version 9, this node speaks 1 to 2"]
+        ["refused b Fast: it needs mesh version 9, and this node speaks 2"]
     );
 
     assert_eq!(
@@ -102,36 +102,38 @@ fn who_may_not_be_talked_to_is_told_why() {
     );
 }
 
-/// The greeting of a node of version 1, byte for byte as it was released.
-const HELLO_OF_VERSION_1: &[u8] = b"\
-    \x01\x01\x01b\0\x05north\0\0\x0a\0\0\x02\x88\x72\0\0\x03\x07\0\0\0\0";
+/// A handshake of `742e8a18`, up to its highest version and its features.
+const HELLO: &[u8] = b"\x01\x01\x01b\0\x05north\0\0\x0a\0\0\x02\x88\x72\0\0\x03\x07\0\0\0\0";
 
 #[test]
-fn a_node_of_the_version_before_and_this_one_understand_each_other() {
-    // It is let in, and the version that both know is spoken.
-    let theirs = Bytes::from_static(HELLO_OF_VERSION_1);
-    let Ok(Some(Frame::Hello(hello))) = Frame::decode(theirs.clone()) else { panic!("a greeting") };
-    assert_eq!((hello.version, hello.version_max, hello.agreed(WIRE_VERSION)), (1, 1, 1));
-    let mut core = core();
-    core.handle_link_up(&id("b"), LinkKind::Fast, "10.0.0.2:14600".parse().unwrap(), NOW);
-    core.handle_hello(&id("b"), LinkKind::Fast, theirs.clone(), NOW);
+fn the_handshake_keeps_its_bytes_and_a_later_release_is_let_in() {
+    let config = MeshConfig { advertise: "10.0.0.2:14600".parse().unwrap(), ..config("b") };
+    let mut sender = MeshCore::new(config, Restored::default(), NOW, 1);
+    sender.handle_link_up(&id("own"), LinkKind::Fast, "10.0.0.1:14600".parse().unwrap(), NOW);
+    let sent = std::iter::from_fn(|| sender.poll_output()).find_map(|output| {
+        let Output::Hello { frame, .. } = output else { return None };
+        Some(frame)
+    });
+    assert_eq!(sent.unwrap()[..HELLO.len() + 2], [HELLO, &[2, 37]].concat());
+
+    let later = Hello { version: 2, version_max: 3, ..hello("b") };
     assert_eq!(
-        transcript(&mut core),
+        greet(&mut core(), LinkKind::Fast, later),
         ["frame 36", "frame 36", "frame 70", "frame 12", "frame 32", "frame 3", "frame 30"]
     );
-    // What it reads of ours is what it always read, and there is more that it passes over.
-    let ours = Frame::Hello(self::hello("b")).encode();
-    assert_eq!(ours, [HELLO_OF_VERSION_1, &[2]].concat());
-    // Held back, this node's greeting is that of version 1.
-    let held = Hello { version_max: 1, ..self::hello("b") };
-    assert_eq!(Frame::Hello(held).encode(), theirs);
-    // A later one that still speaks this version is let in, and speaks it.
-    let later = Hello { version: 2, version_max: 3, ..self::hello("b") };
-    assert_eq!(later.agreed(WIRE_VERSION), 2);
-    assert_eq!(
-        greet(&mut self::core(), LinkKind::Fast, later),
-        ["frame 36", "frame 36", "frame 70", "frame 12", "frame 32", "frame 3", "frame 30"]
-    );
+}
+
+#[test]
+fn an_older_release_is_told_to_upgrade_through_742e8a18() {
+    // Version 1, version 2 without features, and 0.2.0.
+    for rest in [&[][..], &[2], &[2, 13]] {
+        let mut core = core();
+        core.handle_link_up(&id("b"), LinkKind::Fast, "10.0.0.2:14600".parse().unwrap(), NOW);
+        core.handle_hello(&id("b"), LinkKind::Fast, [HELLO, rest].concat().into(), NOW);
+        let heard = transcript(&mut core);
+        assert!(heard.len() == 1 && heard[0].contains("upgrade it through 742e8a18"), "{heard:?}");
+        assert!(!core.is_linked(id("b").key(), LinkKind::Fast));
+    }
 }
 
 #[test]

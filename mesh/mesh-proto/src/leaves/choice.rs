@@ -12,8 +12,8 @@ pub enum Stance {
     /// It has not been linked since this node could ask.
     #[default]
     Unknown,
-    /// Its release has no leaves.
-    Unaware,
+    /// Only in rows that `742e8a18` has stored, for a member of an older release. It counts as unknown.
+    Outdated,
     /// Its operator has chosen the full mesh.
     Full,
     /// Its operator has chosen leaves.
@@ -29,8 +29,6 @@ pub enum Stance {
 pub enum Obstacle {
     /// The operator has chosen the full mesh at this node.
     Key(NodeKey),
-    /// This member's release has no leaves.
-    Release(NodeKey),
     /// This member was upgraded, and the operator has not chosen leaves.
     Upgrade(NodeKey),
     /// This member must be linked first.
@@ -61,7 +59,7 @@ impl Verdict {
     pub(crate) fn of(obstacle: Option<Obstacle>) -> Self {
         match obstacle {
             None => Self::Leaves,
-            Some(Obstacle::Key(_) | Obstacle::Release(_)) => Self::Full,
+            Some(Obstacle::Key(_)) => Self::Full,
             Some(_) => Self::Unchanged,
         }
     }
@@ -76,26 +74,25 @@ pub(crate) struct Voter {
     pub(crate) stance: Stance,
 }
 
-/// What keeps a mesh from having leaves. Once it has one, only a key or an earlier release ends that.
+/// What keeps a mesh from having leaves. Once it has one, only a key ends that.
 pub(crate) fn obstacle(voters: &[Voter], is_joining: bool) -> Option<Obstacle> {
     let with = |stance| voters.iter().filter(move |voter| voter.stance == stance);
     let chooses = |stance| with(stance).find(|voter| voter.is_regional).map(|voter| voter.node);
     let any = |stance| with(stance).next().map(|voter| voter.node);
-    let veto =
-        chooses(Stance::Full).map(Obstacle::Key).or(any(Stance::Unaware).map(Obstacle::Release));
+    let veto = chooses(Stance::Full).map(Obstacle::Key);
     if veto.is_some() || voters.iter().any(|voter| voter.is_leaf) {
         return veto;
     }
     let upgraded = any(Stance::Upgraded).filter(|_| chooses(Stance::Leaves).is_none());
     upgraded
         .map(Obstacle::Upgrade)
-        .or(any(Stance::Unknown).map(Obstacle::Away))
+        .or(any(Stance::Unknown).or(any(Stance::Outdated)).map(Obstacle::Away))
         .or(is_joining.then_some(Obstacle::Behind))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Stance::{Full, Leaves, Open, Unaware, Unknown, Upgraded};
+    use super::Stance::{Full, Leaves, Open, Outdated, Unknown, Upgraded};
     use super::*;
 
     #[test]
@@ -109,7 +106,7 @@ mod tests {
             (Leaves, Upgraded, false, None),
             (Leaves, Unknown, false, Some(Obstacle::Away(unit))),
             (Upgraded, Unknown, true, None),
-            (Leaves, Unaware, true, Some(Obstacle::Release(unit))),
+            (Leaves, Outdated, false, Some(Obstacle::Away(unit))),
             (Full, Open, true, Some(Obstacle::Key(server))),
         ] {
             let voters = [

@@ -4,7 +4,7 @@ use verge_model::{Millis, NodeKey, Role};
 
 use super::Membership;
 use crate::effects::Effects;
-use crate::leaves::choice::{Stance, Voter};
+use crate::leaves::choice::Voter;
 
 impl Membership {
     pub(crate) fn start_as_leaf(&mut self) {
@@ -95,11 +95,6 @@ impl Membership {
             is_leaf: member.is_leaf,
             stance: member.stance,
         })
-    }
-
-    /// Whether a member has greeted as a release without leaves.
-    pub(crate) fn is_unaware(&self, node: NodeKey) -> bool {
-        self.members.get(&node).is_some_and(|member| member.stance == Stance::Unaware)
     }
 
     /// The regional nodes of this region among the members.

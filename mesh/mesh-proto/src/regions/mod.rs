@@ -259,11 +259,6 @@ impl Regions {
         self.union.iter_mut().for_each(|union| union.routes.set_for_servers(is_for_servers));
     }
 
-    /// How many filters of this region are told to others.
-    pub(crate) fn union_len(&self) -> usize {
-        self.union.as_ref().map_or(0, |union| union.routes.told())
-    }
-
     /// What this node tells others of regions.
     pub(crate) fn logs(&mut self) -> impl Iterator<Item = &mut OwnRoutes> {
         let union = self.union.iter_mut().map(|union| &mut union.routes);

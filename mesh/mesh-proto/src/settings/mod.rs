@@ -158,10 +158,6 @@ impl Settings {
         }
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.table.len()
-    }
-
     pub(crate) fn is_revoked(&self, node: NodeKey) -> bool {
         self.revoked.contains(&node)
     }

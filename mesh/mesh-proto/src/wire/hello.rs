@@ -7,7 +7,7 @@ use verge_model::{Class, Incarnation};
 
 use crate::config::NodeInfo;
 use crate::limits::{
-    INCARNATION_AHEAD_MAX, LISTENERS_MAX, LOGS_PER_ORIGIN_MAX, REGION_BYTES_MAX, WIRE_VERSION_MIN,
+    INCARNATION_AHEAD_MAX, LISTENERS_MAX, LOGS_PER_ORIGIN_MAX, REGION_BYTES_MAX, WIRE_VERSION,
 };
 
 /// How far an origin's route operations are known: all of `incarnation` up to `seq`.
@@ -32,8 +32,7 @@ pub struct Received {
 /// Who the sender is, and what it has of the receiver, so that both resume where they were.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The lowest version of the wire that the sender speaks. A node of version 1 speaks no other,
-    /// and refuses another number here.
+    /// The lowest version of the wire that the sender reads. `742e8a18` sends 1, and so does this program.
     pub version: u16,
     /// The sender.
     pub info: NodeInfo,
@@ -43,24 +42,20 @@ pub struct Hello {
     pub received: Vec<Received>,
     /// The greatest incarnation of the receiver the sender ever heard of.
     pub known_incarnation: Incarnation,
-    /// The highest version that the sender speaks. It follows what version 1 knows of, which says
-    /// nothing here.
+    /// The highest. It follows the other fields, unless it is the same.
     #[serde(skip)]
     pub version_max: u16,
 }
 
-/// What a node can do beyond its wire version, as bits. They follow the [`Hello`] of a node that speaks
-/// more than version 1, and earlier releases ignore them.
+/// What a node can do, as bits that follow its [`Hello`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Features(u8);
 
 impl Features {
-    /// It knows realms, and proves its identity on relayed links.
-    pub(crate) const PRINCIPALS: Self = Self(1);
+    /// Every node sets these. `742e8a18` takes a peer without them for one that knows no realms or warnings.
+    pub(crate) const ALWAYS: Self = Self(1 | 4);
     /// Its mesh may hold sessions from before realms.
     pub(crate) const OLDER_SESSIONS: Self = Self(2);
-    /// It repairs V2X warnings.
-    pub(crate) const WARNINGS: Self = Self(4);
     /// It reads the frames of [channels](crate::Channel).
     pub(crate) const CHANNELS: Self = Self(8);
     /// With a new disk, it says when its sessions are back.
@@ -68,12 +63,14 @@ impl Features {
     /// The other bits hold a [`Mode`].
     const MODE_SHIFT: u8 = 5;
 
-    pub(crate) fn mode(self) -> Mode {
-        Mode::ALL.get(usize::from(self.0 >> Self::MODE_SHIFT)).copied().unwrap_or(Mode::Peer)
+    /// `None` for a release before `742e8a18`.
+    pub(crate) fn mode(self) -> Option<Mode> {
+        let index = usize::from(self.0 >> Self::MODE_SHIFT).checked_sub(1)?;
+        Some(Mode::ALL.get(index).copied().unwrap_or(Mode::Peer))
     }
 
     pub(crate) fn with_mode(self, mode: Mode) -> Self {
-        let number = (0..).zip(Mode::ALL).find(|(_, known)| *known == mode);
+        let number = (1..).zip(Mode::ALL).find(|(_, known)| *known == mode);
         self.with(Self(number.map_or(0, |(number, _)| number << Self::MODE_SHIFT)))
     }
 
@@ -104,8 +101,6 @@ impl Features {
 /// `on_demand`: as a leaf it gets [personal settings](crate::settings::personal) on demand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// Its release has no leaves.
-    Unaware,
     Peer,
     /// A peer whose mesh has leaves.
     Inviting,
@@ -120,9 +115,8 @@ pub(crate) enum Mode {
 }
 
 impl Mode {
-    /// By their numbers on the wire.
-    const ALL: [Self; 7] = [
-        Self::Unaware,
+    /// By their numbers on the wire, from 1.
+    const ALL: [Self; 6] = [
         Self::Peer,
         Self::Inviting,
         Self::New { on_demand: false },
@@ -166,27 +160,15 @@ impl Hello {
         Ok(hello)
     }
 
-    /// The version that sender and receiver both speak, the highest there is. `version_max` is the
-    /// receiver's.
-    #[must_use]
-    pub fn agreed(&self, version_max: u16) -> u16 {
-        self.version_max.min(version_max)
-    }
-
     /// Checks what decoding cannot.
     ///
     /// # Errors
     /// Says what is wrong, for the peer's operator.
-    pub fn validate(&self, receiver: &NodeInfo, version_max: u16) -> Result<(), String> {
-        if self.version > version_max || self.version_max < WIRE_VERSION_MIN {
-            let range = |min: u16, max: u16| match min == max {
-                true => min.to_string(),
-                false => format!("{min} to {max}"),
-            };
+    pub fn validate(&self, receiver: &NodeInfo) -> Result<(), String> {
+        if self.version > WIRE_VERSION {
             return Err(format!(
-                "it speaks mesh version {}, this node speaks {}",
-                range(self.version, self.version_max),
-                range(WIRE_VERSION_MIN, version_max)
+                "it needs mesh version {}, and this node speaks {WIRE_VERSION}",
+                self.version
             ));
         }
         if self.info.region.len() > REGION_BYTES_MAX {
@@ -213,14 +195,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mode_keeps_the_released_features_and_a_new_unit_is_a_leaf_only_if_invited() {
-        let released = Features::PRINCIPALS.with(Features::CHANNELS);
-        assert_eq!(released.mode(), Mode::Unaware);
-        for mode in Mode::ALL {
-            assert!(released.with_mode(mode).has(released));
-            assert_eq!(released.with_mode(mode).mode(), mode);
-        }
+    fn a_mode_keeps_the_other_features_and_a_new_unit_is_a_leaf_only_if_invited() {
+        let others = Features::ALWAYS.with(Features::CHANNELS);
+        assert_eq!(others.mode(), None);
+        assert_eq!(Mode::ALL.map(|mode| others.with_mode(mode).0), [45, 77, 109, 141, 173, 205]);
+        assert_eq!(Mode::ALL.map(|mode| others.with_mode(mode).mode()), Mode::ALL.map(Some));
         let leaf_to = Mode::ALL.map(|other| Mode::New { on_demand: true }.is_leaf_to(other));
-        assert_eq!(leaf_to, [false, false, true, false, false, true, true]);
+        assert_eq!(leaf_to, [false, true, false, false, true, true]);
     }
 }

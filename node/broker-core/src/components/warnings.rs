@@ -1,18 +1,14 @@
 //! The repair and expiry of [warnings](verge_warnings).
 
-use verge_broker_types::message::message_to_record;
 use verge_mesh_proto::settings::Setting;
 use verge_model::component::Status;
-use verge_model::{Circle, Class, Millis, NodeKey};
+use verge_model::{Circle, Millis, NodeKey};
 use verge_storage::meta::{self, Rows};
-use verge_warnings::legacy;
 use verge_warnings::record::{Record, encode};
 use verge_warnings::repair::{Output, Repair};
 
 use super::{Carrier, Component, Context, Effect, Inbound, NEVER, Peer};
 use crate::custody::Part;
-use crate::record::ForwardRecord;
-use crate::router::ForwardTargets;
 use crate::shared::NodeShared;
 
 pub(crate) struct Warnings {
@@ -36,21 +32,6 @@ impl Warnings {
             match output {
                 Output::Send(peer, frame) => cx.core.send_warnings(peer, &encode(&frame)),
                 Output::Learnt(change) => cx.effects.push(Effect::Announce(change)),
-                Output::Legacy(peer, record, is_recent) => {
-                    let Some((copy, extent)) = legacy::export(&record, cx.now.wall) else {
-                        continue;
-                    };
-                    // Without `plain` the peer sends the DENM to its subscribers.
-                    let targets = ForwardTargets { plain: is_recent, ..ForwardTargets::default() };
-                    let copy = ForwardRecord {
-                        targets,
-                        message: message_to_record(&copy),
-                        extent,
-                        crosses: false,
-                        routes: None,
-                    };
-                    cx.batch.append_forward(peer, Class::Safety, copy.encode());
-                }
             }
         }
     }
@@ -73,7 +54,7 @@ impl Component for Warnings {
 
     fn handle_link_up(&mut self, Peer { node, .. }: Peer, cx: &mut Context<'_>) {
         if self.is_on && cx.core.info(node).is_some_and(|info| info.serves_clients()) {
-            self.repair.link_up(node, !cx.core.repairs_warnings(node), cx.shared, cx.now);
+            self.repair.link_up(node, cx.shared, cx.now);
             self.act(cx);
         }
     }

@@ -149,7 +149,7 @@ impl Hub {
         }
         let (v2x, topic) = (&self.shared.extensions.v2x, message.topic.as_str());
         if v2x.reserves(topic) && lost == 0 {
-            return self.merge_legacy((from, &message), extent, now);
+            return Plan::default();
         }
         let change = if accepted == Accepted::All && v2x.reads(topic) && lost == 0 {
             self.merge_forwarded((from, record), &message, now)

@@ -47,15 +47,14 @@ pub(super) struct Directory {
     entries: BTreeMap<NodeKey, Entry>,
     /// What this server has passed on of each leaf.
     passed_on: BTreeMap<NodeKey, Entry>,
-    /// The linked peers that serve clients, by whether their release reads these frames.
+    /// The linked peers that serve clients.
     readers: BTreeSet<NodeKey>,
-    older: BTreeSet<NodeKey>,
     pub(super) service: Service,
     pub(super) coverage: OwnCoverage,
 }
 
 impl Directory {
-    /// The linked peers that serve clients, and are of no earlier release.
+    /// The linked peers that serve clients.
     pub(super) fn readers(&self) -> impl Iterator<Item = NodeKey> {
         self.readers.iter().copied()
     }
@@ -68,15 +67,13 @@ impl Directory {
 impl Hub {
     /// The fast link to a peer has begun or ended.
     pub(super) fn reset_directory_link(&mut self, peer: NodeKey) {
-        let Directory { readers, older, .. } = &mut self.directory;
+        let readers = &mut self.directory.readers;
         readers.remove(&peer);
-        older.remove(&peer);
         if self.core.is_linked(peer, LinkKind::Fast)
             && self.core.info(peer).is_some_and(NodeInfo::serves_clients)
         {
-            if self.core.reads_packed(peer) { readers } else { older }.insert(peer);
+            readers.insert(peer);
         }
-        self.shared.places.set_has_older_peers(!self.directory.older.is_empty());
         if !self.directory.readers.contains(&peer) {
             return;
         }
@@ -182,7 +179,6 @@ impl Hub {
         };
         let listeners = match entry {
             _ if is_own => self.own_listeners(),
-            _ if self.directory.older.contains(&node) => unknown(info),
             Some(entry) => entry.listeners.clone(),
             None => Vec::new(),
         };

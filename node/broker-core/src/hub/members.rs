@@ -42,10 +42,9 @@ impl Hub {
         self.mail_all(|| Mail::Forgotten(node));
     }
 
-    /// Shares whether peers know realms.
+    /// Shares whether sessions from before realms may exist.
     pub(super) fn note_versions(&mut self) {
-        let (nodes, sessions) = (self.core.has_older_nodes(), self.core.has_older_sessions());
-        self.shared.realms.note_peers(nodes, sessions, &mut self.batch);
+        self.shared.realms.note_peers(self.core.has_older_sessions(), &mut self.batch);
     }
 
     /// Tells the others how this node serves.

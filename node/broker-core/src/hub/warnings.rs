@@ -1,14 +1,13 @@
 //! Merges the [records](crate::warnings) that come with forwarded messages.
 
 use verge_broker_types::message::message_to_record;
-use verge_model::{Extent, NodeKey, Now};
+use verge_model::{NodeKey, Now};
 use verge_mqtt_proto::message::Message;
+use verge_warnings::Change;
 use verge_warnings::record::{Record, Subject};
-use verge_warnings::{Change, legacy};
 
 use super::Hub;
 use crate::origin_check::accepts_record;
-use crate::planner::Plan;
 use crate::record::ForwardRecord;
 
 impl Hub {
@@ -57,29 +56,5 @@ impl Hub {
         let mut record: Record = postcard::from_bytes(ForwardRecord::warning_in(bytes)?).ok()?;
         record.current.message = message_to_record(message);
         Some(record.translated(leaf, &*self.shared, now))
-    }
-
-    /// Merges a warning from a node of an earlier release, which checks neither topics nor signatures.
-    #[cold]
-    pub(super) fn merge_legacy(
-        &mut self,
-        (from, copy): (NodeKey, &Message),
-        extent: Extent,
-        now: Now,
-    ) -> Plan {
-        let (v2x, mut plan) = (&self.shared.extensions.v2x, Plan::default());
-        let is_allowed = |it: &Record| {
-            let topic = &it.current.message.topic;
-            v2x.stores(topic, Subject::Warning)
-                && !v2x.signed.requires(topic, &copy.payload, false)
-                && accepts_record(&self.shared, from, it)
-        };
-        let record = legacy::import(copy, extent, &*self.shared).filter(is_allowed);
-        if let Some(change) =
-            record.and_then(|it| v2x.warnings.learn(it, now.wall, &mut self.batch))
-        {
-            self.planner.announce(&change, now, &mut self.batch, &mut plan);
-        }
-        plan
     }
 }

@@ -42,8 +42,6 @@ pub struct Unserved {
     pub unlocated: usize,
     /// A filter of a connected client that needs V2X messages to be read, on topics that are not.
     pub unread: Option<String>,
-    /// Whether it has clients beyond its range, and a peer whose release sends nothing for those.
-    pub has_ignored_clients: bool,
 }
 
 #[derive(Debug, Default)]
@@ -57,7 +55,6 @@ pub(super) struct Coverage {
     unlocated: Mutex<FxHashMap<SessionNo, UnixMillis>>,
     /// How many connected clients have each such filter.
     unread: Mutex<BTreeMap<TopicFilter, usize>>,
-    has_older_peers: AtomicBool,
 }
 
 /// The circle that all clients near `at` share.
@@ -176,20 +173,14 @@ impl Places {
         }
     }
 
-    pub(crate) fn set_has_older_peers(&self, is_so: bool) {
-        self.coverage.has_older_peers.store(is_so, Ordering::Relaxed);
-    }
-
     /// The clients that miss messages for their position.
     #[must_use]
     pub fn unserved(&self, now: UnixMillis) -> Unserved {
-        let Coverage { unlocated, unread, needed, has_older_peers, .. } = &self.coverage;
+        let Coverage { unlocated, unread, .. } = &self.coverage;
         let is_overdue = |since: &&UnixMillis| now.since(**since) >= UNLOCATED_MAX;
         Unserved {
             unlocated: unlocated.lock().values().filter(is_overdue).count(),
             unread: unread.lock().keys().next().map(|it| it.as_str().to_owned()),
-            has_ignored_clients: has_older_peers.load(Ordering::Relaxed)
-                && !needed.lock().is_empty(),
         }
     }
 }

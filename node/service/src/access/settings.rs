@@ -69,11 +69,11 @@ impl Issuers {
         self.current.get_or_init(|| links.identity_source());
     }
 
-    /// What authenticates relayed links under the same identity. `requires_proof` is `mesh.verify_relayed`.
+    /// What authenticates relayed links under the same identity.
     #[must_use]
-    pub fn prover(self: &Arc<Self>, requires_proof: bool) -> Arc<RelayProver> {
+    pub fn prover(self: &Arc<Self>) -> Arc<RelayProver> {
         let this = Arc::clone(self);
-        Arc::new(RelayProver::new(Arc::new(move || this.identity()), requires_proof))
+        Arc::new(RelayProver::new(Arc::new(move || this.identity())))
     }
 
     /// A setting has come by another way than a link.

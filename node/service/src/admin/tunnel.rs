@@ -246,7 +246,7 @@ mod tests {
     /// A node that calls itself `name`, with the certificate of `holder`.
     fn node(home: &TempDir, name: &str, holder: &str) -> Node {
         let identity = dev_identity(home.path(), &holder.parse().unwrap()).unwrap();
-        let prover = RelayProver::new(Arc::new(move || Some(identity.clone())), true);
+        let prover = RelayProver::new(Arc::new(move || Some(identity.clone())));
         let name: NodeId = name.parse().unwrap();
         Node(name.clone(), Tunnels::new(name.key(), Arc::new(prover)))
     }

@@ -241,7 +241,6 @@ pub(super) async fn tell(
         } else if let Some(way) = way_to(host, issuer) {
             let reply =
                 host.remote().ask_by(way, issuer.key(), call.clone(), ANSWER_TIMEOUT).await?;
-            // An earlier release refuses the route.
             if reply.status != 403 {
                 return Some((issuer.clone(), serde_json::from_slice(&reply.body).ok()?));
             }

@@ -244,7 +244,6 @@ fn defaults(config: &Config) -> BTreeMap<String, String> {
         ("settings.issuers", list(issuers)),
         ("admin.peers", list(&peers)),
         ("fleet.grants", grants.to_owned()),
-        ("mesh.verify_relayed", config.mesh.verify_relayed.to_string()),
     ];
     values.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }

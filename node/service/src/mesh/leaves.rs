@@ -19,28 +19,10 @@ const PROBE_MARGIN: Duration = Duration::from_secs(4);
 /// until the leaf is down, 5 s for a Will's keepers, and a second to spare.
 const UNTIL_WILLS: Duration = Duration::from_secs(25);
 
-/// Why a node cannot take its place in the topology.
-#[derive(Debug, thiserror::Error)]
-pub enum TopologyError {
-    /// Only a server can route its messages, and it would not speak to one.
-    #[error(
-        "mesh.wire_max = 1: this unit is a leaf; start it with mesh.topology = \"full\" first, and wait \
-         until its status says so"
-    )]
-    LeafOnFirstWire,
-    /// The data directory.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
-
-/// Reads a node's place in the topology. `None` if it can have no part in a mesh with leaves.
-pub fn load(config: &Config, store: &dyn Store) -> Result<Option<StoredTopology>, TopologyError> {
+/// Reads a node's place in the topology. `None` without a mesh.
+pub fn load(config: &Config, store: &dyn Store) -> Result<Option<StoredTopology>, StoreError> {
     let stored = StoredTopology::load(store, config.node.role == Role::Rsu)?;
-    let knows_leaves = config.mesh.wire_max > 1;
-    match config.mesh.is_on() {
-        true if !knows_leaves && stored.has_only_copies() => Err(TopologyError::LeafOnFirstWire),
-        is_on => Ok((is_on && knows_leaves).then_some(stored)),
-    }
+    Ok(config.mesh.is_on().then_some(stored))
 }
 
 /// What the operator has chosen.
@@ -71,7 +53,6 @@ pub fn describe(core: &MeshCore) -> Option<TopologyStatus> {
     };
     let reason = obstacle.map(|obstacle| match obstacle {
         Obstacle::Key(node) => format!("mesh.topology is \"full\" at {}", name(node)),
-        Obstacle::Release(node) => format!("{} runs an earlier release", name(node)),
         Obstacle::Upgrade(_) => {
             "the mesh was upgraded, and stays full until mesh.topology is \"leaves\" at a regional node"
                 .to_owned()

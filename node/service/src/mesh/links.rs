@@ -42,7 +42,6 @@ pub fn links_config(
 ) -> Result<LinksConfig, IdentitySetupError> {
     let mut config = LinksConfig::new(listen_addr(section), identity(section, node)?);
     config.dev = section.dev;
-    config.version_max = section.wire_max;
     if role == Role::Rsu {
         config.dials_at_once = DIALS_AT_ONCE_NARROW;
     }

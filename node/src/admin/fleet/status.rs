@@ -34,7 +34,6 @@ const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
 const BACKLOG_MAX: u64 = 100_000;
 /// A node whose mesh thread is busy for longer gives the rest of its status.
 const TOPOLOGY_WITHIN: Duration = Duration::from_secs(1);
-const EARLIER_RELEASE: &str = "it runs an earlier release, which gives no status and ignores revisions, grants and the replicated CRL";
 
 /// For how long later pages of a list show the answers of the first.
 const PAGES_WITHIN: Duration = Duration::from_secs(10);
@@ -207,9 +206,6 @@ impl Admin {
                 error: answer.is_none().then(|| match errors.remove(&member.node_id) {
                     _ if unit.as_ref().is_some_and(|it| it.state == UnitState::Revoked) => {
                         "it is revoked; `verge ctl retire` takes it out of the mesh".to_owned()
-                    }
-                    Some(it) if it.contains("not served to other nodes") => {
-                        EARLIER_RELEASE.to_owned()
                     }
                     other => other.unwrap_or_else(|| "it has stopped".to_owned()),
                 }),

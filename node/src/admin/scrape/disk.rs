@@ -42,11 +42,6 @@ pub(crate) fn metrics(admin: &Admin) -> (Vec<Metric>, Vec<Gauge>) {
             "Bytes written by compactions",
             disk.compaction_written_bytes,
         ),
-        (
-            "storage_stalled_microseconds_total",
-            "Time for which writes waited for flushes and compactions",
-            disk.stalled_micros,
-        ),
     ] {
         counters.push(Metric { name, help, labels: Vec::new(), value });
     }
@@ -68,6 +63,11 @@ pub(crate) fn metrics(admin: &Admin) -> (Vec<Metric>, Vec<Gauge>) {
             disk.free_bytes as f64,
         ),
         gauge("storage_reserve_bytes", "Free bytes kept in reserve", disk.reserve_bytes as f64),
+        gauge(
+            "storage_stalled_seconds_total",
+            "Time for which writes waited for flushes and compactions",
+            disk.stalled_micros as f64 / 1e6,
+        ),
     ];
     (counters, gauges)
 }

@@ -16,7 +16,7 @@ use verge_service::admin::page::ApiError;
 use verge_things::view::JobState;
 use verge_things::{Operation, Status};
 
-use super::jobs::{Force, Mixed};
+use super::jobs::{Force, named};
 use super::shadows::call;
 use crate::admin::settings::{blocking, unavailable};
 use crate::admin::{Admin, Api, Shared};
@@ -63,16 +63,15 @@ async fn cancel(
 
 /// Queue one execution again that has ended without success
 #[utoipa::path(post, path = "/api/v1/jobs/{id}/executions/{thing}/retry", operation_id = "retry_execution", tag = "jobs",
-    params(("id" = String, Path), ("thing" = String, Path), Mixed), responses((status = OK, body = ExecutionChange)))]
+    params(("id" = String, Path), ("thing" = String, Path)), responses((status = OK, body = ExecutionChange)))]
 async fn retry(
     State(admin): Shared,
     Path((job, thing)): Path<(String, String)>,
-    Query(mixed): Query<Mixed>,
     request: Request,
 ) -> Result<Response, ApiError> {
     // Only a replica can keep the job stopped although its failure rate falls.
     let own = async |overview| {
-        mixed.job(&admin, overview, &job)?;
+        named(overview, &job)?;
         carry_out(&admin, &thing, Operation::Retry(job.clone())).await?;
         Ok(changed(ExecutionChange { job, thing, status: Status::Queued }).into_response())
     };
@@ -81,12 +80,11 @@ async fn retry(
 
 /// Queue the failed executions of a job again
 #[utoipa::path(post, path = "/api/v1/jobs/{id}/retry", operation_id = "retry_job", tag = "jobs",
-    params(("id" = String, Path), Ended, Mixed), responses((status = OK, body = Retried)))]
+    params(("id" = String, Path), Ended), responses((status = OK, body = Retried)))]
 async fn retry_all(
     State(admin): Shared,
     Path(id): Path<String>,
     Query(only): Query<Ended>,
-    Query(mixed): Query<Mixed>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let statuses = match only.status {
@@ -99,7 +97,7 @@ async fn retry_all(
         Some(status) => vec![status],
     };
     let own = async |overview| {
-        let state = mixed.job(&admin, overview, &id)?;
+        let state = named(overview, &id)?;
         if state.job.spec.is_canceled {
             return Err(ApiError::new(StatusCode::CONFLICT, "the job is CANCELED: create another"));
         }

@@ -72,34 +72,6 @@ pub(super) struct Force {
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Mixed {
-    /// Also beside a node of an earlier release, whose clients may then not get the job.
-    #[serde(default)]
-    force: bool,
-}
-
-impl Mixed {
-    /// The job to resume or retry. A node of an earlier release knows neither.
-    pub(super) fn job(
-        &self,
-        admin: &Admin,
-        overview: Overview,
-        id: &str,
-    ) -> Result<JobState, ApiError> {
-        let (earlier, state) = (overview.earlier_peer, named(overview, id)?);
-        let Some(key) = earlier.filter(|_| !self.force) else {
-            return Ok(state);
-        };
-        Err(conflict(format!(
-            "{} runs an earlier release, where this would not work: upgrade it, \
-             or use force",
-            admin.member_name(key).as_deref().unwrap_or("a node")
-        )))
-    }
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
 struct StatusQuery {
     /// Such as `FAILED`.
     #[param(value_type = Option<String>)]
@@ -274,10 +246,10 @@ fn name_for<'a>(spec: &Spec, file: &'a Manifest) -> Result<Option<&'a str>, ApiE
 }
 
 /// Let a job go on that has stopped; its results so far no longer count for its failure rate
-#[utoipa::path(post, path = "/api/v1/jobs/{id}/resume", tag = "jobs", params(("id" = String, Path), Mixed),
+#[utoipa::path(post, path = "/api/v1/jobs/{id}/resume", tag = "jobs", params(("id" = String, Path)),
     responses((status = OK, body = JobAnswer)))]
-async fn resume(State(admin): Shared, Path(id): Path<String>, Query(mixed): Query<Mixed>) -> Saved {
-    let state = mixed.job(&admin, admin.things_overview().await?, &id)?;
+async fn resume(State(admin): Shared, Path(id): Path<String>) -> Saved {
+    let state = named(admin.things_overview().await?, &id)?;
     if state.status() != "STOPPED" {
         return Err(conflict(format!("the job is {}", state.status())));
     }

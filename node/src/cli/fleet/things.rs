@@ -104,11 +104,10 @@ enum JobsCommand {
         thing: Option<String>,
     },
     /// Let a job go on that has stopped at its failure rate
-    Resume(Mixed),
+    Resume { id: String },
     /// Queue the failed and timed out executions of a job again
     Retry {
-        #[command(flatten)]
-        job: Mixed,
+        id: String,
         /// Only the execution of this thing, however it has ended without success
         #[arg(long)]
         thing: Option<String>,
@@ -125,14 +124,6 @@ enum JobsCommand {
 struct Forced {
     id: String,
     /// Also the executions in progress
-    #[arg(long)]
-    force: bool,
-}
-
-#[derive(Debug, Args)]
-struct Mixed {
-    id: String,
-    /// Also beside a node of an earlier release, whose clients may then not get the job
     #[arg(long)]
     force: bool,
 }
@@ -250,12 +241,10 @@ pub(super) fn jobs(args: &CtlArgs, options: &JobsArgs, page: &str) -> Result<Sho
         JobsCommand::Cancel { job: Forced { id, force }, thing } => {
             post(id, thing, &format!("/cancel?force={force}"))
         }
-        JobsCommand::Resume(Mixed { id, force }) => {
-            post(id, &None, &format!("/resume?force={force}"))
-        }
-        JobsCommand::Retry { job: Mixed { id, force }, thing, status } => {
-            let only = status.as_ref().map(|it| format!("&status={}", escaped(&it.to_uppercase())));
-            post(id, thing, &format!("/retry?force={force}{}", only.unwrap_or_default()))
+        JobsCommand::Resume { id } => post(id, &None, "/resume"),
+        JobsCommand::Retry { id, thing, status } => {
+            let only = status.as_ref().map(|it| format!("?status={}", escaped(&it.to_uppercase())));
+            post(id, thing, &format!("/retry{}", only.unwrap_or_default()))
         }
         JobsCommand::Delete(Forced { id, force }) => {
             delete(args, &path(id, &format!("?force={force}"))).map(outlined)

@@ -11,16 +11,11 @@ impl Driver {
     /// There is a new bulk link to a node.
     pub(super) fn start_uplink(&mut self, peer: NodeKey, now: Now) {
         let core = self.hub.core();
-        let Some(cloud) = core.info(peer).filter(|it| it.role == Role::Cloud) else { return };
-        let route = core.via(peer, LinkKind::Bulk).map_or(Route::Direct, |_| Route::Indirect);
-        if core.reads_packed(peer) {
-            self.uplink.pack_for(peer, route);
-        } else if route == Route::Indirect {
-            // It gives no credit, so nothing would protect the relay's link.
-            let peer = &cloud.node_id;
-            return tracing::warn!(%peer, "upgrade the cloud tier: its release takes no rows on an indirect link");
+        if core.info(peer).is_none_or(|info| info.role != Role::Cloud) {
+            return;
         }
-        self.uplink.set_principals(peer, core.knows_principals(peer));
+        let route = core.via(peer, LinkKind::Bulk).map_or(Route::Direct, |_| Route::Indirect);
+        self.uplink.pack_for(peer, route);
         self.uplink.handle_link_up(peer, now);
     }
 

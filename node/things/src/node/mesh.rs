@@ -205,11 +205,7 @@ impl Mesh {
     }
 
     fn greet(&mut self, hello: &Hello, table: &Table, outputs: &mut VecDeque<Output>) {
-        // An earlier release knows only firm stops.
-        let firm = hello.stopped.iter().map(|it| it.trim_end_matches('?').to_owned()).collect();
-        let for_earlier = Hello { stopped: firm, ..hello.clone() };
         for (key, peer) in &mut self.peers {
-            let hello = if peer.is_earlier() { &for_earlier } else { hello };
             if peer.told.as_ref() != Some(hello) {
                 peer.told = Some(hello.clone());
                 outputs.push_back(Output::Send(*key, Frame::Hello(hello.clone()).encode()));

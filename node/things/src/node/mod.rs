@@ -385,7 +385,6 @@ impl Things {
             is_complete: mesh.is_replica && head.is_filled,
             is_settling: mesh.is_settling,
             replicas: mesh.homes.clone(),
-            earlier_peer: mesh.peers.iter().find_map(|(key, it)| it.is_earlier().then_some(*key)),
             shadows: head.shadows,
             documents: head.documents,
             watched: self.watches.len(),

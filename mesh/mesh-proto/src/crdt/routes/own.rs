@@ -99,11 +99,6 @@ impl OwnRoutes {
         self.overflow.is_for_servers = is_for_servers;
     }
 
-    /// How many filters are told.
-    pub(crate) fn told(&self) -> usize {
-        self.filters.len()
-    }
-
     /// Wants a filter; `false`: it is wanted already.
     pub(crate) fn add(&mut self, filter: impl Into<Arc<str>>, since: Millis) -> bool {
         let filter = filter.into();

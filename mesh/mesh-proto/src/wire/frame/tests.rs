@@ -111,18 +111,13 @@ fn frames_decode_to_what_was_encoded() {
     }
 }
 
+/// The file has the bytes of `742e8a18`. Only add lines to it.
 #[test]
-fn frames_with_raw_bodies_keep_their_bytes() {
-    let body = || Bytes::from_static(&[7]);
-    for (frame, bytes) in [
-        (Frame::Clock(7), &[32, 7][..]),
-        (Frame::WallClock(body()), &[36, 7]),
-        (Frame::Warnings(body()), &[41, 7]),
-        (Frame::Grant(body()), &[42, 7]),
-        (Frame::Channel(2, body()), &[48, 2, 7]),
-    ] {
-        assert_eq!(frame.encode(), bytes);
-    }
+fn frames_keep_their_bytes() {
+    let line = |frame: &Frame| format!("{:x}\n", frame.encode());
+    let recorded =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/src/wire/frame/frames.hex"));
+    assert_eq!(String::from_iter(frames().iter().map(line)), recorded.unwrap());
     assert_eq!(Frame::decode(Bytes::from_static(&[CHANNEL])), Ok(None));
 }
 

@@ -1,7 +1,7 @@
 //! Gives a CONNECT the key of its session: its principal, realm included, and its ClientId.
 //!
 //! Releases before realms stored the sessions of mounted clients without one. Such an *older session*
-//! keeps its key until it ends, because nodes that have not been upgraded know it by that key. It
+//! keeps its key until it ends, because the registry knows it by that key. It
 //! belongs to the client under whose mountpoint its subscriptions are. An unmounted client's session has
 //! the same key, and is told apart by a mark in its registry entry or, without a mesh, by its number.
 //!
@@ -9,7 +9,7 @@
 //! |---|---|
 //! | a session in its realm | uses that |
 //! | an older session | uses that, or ends it for Clean Start |
-//! | neither | begins one in its realm; without the realm while the mesh has an older node |
+//! | neither | begins one in its realm |
 
 use std::sync::Arc;
 
@@ -99,7 +99,6 @@ impl Shard {
             return self.place_within_quota(pending, now);
         };
         let older = pending.client.without_realm();
-        let is_mixed = self.shared.realms.has_older_nodes();
         let found = [&pending.client, &older].map(|client| self.find(client, now));
         let no = match found {
             [Err(error), _] | [_, Err(error)] => {
@@ -112,17 +111,17 @@ impl Shard {
             let filters = session.subscriptions.keys().map(|filter| filter.as_str());
             let may_be_older = match &session.entry {
                 Some(entry) => !entry.is_without_realm(),
-                None => is_mixed || self.shared.predates_realms(session.no),
+                None => self.shared.predates_realms(session.no),
             };
-            may_be_older && is_under(&mountpoint, filters).unwrap_or(is_mixed)
+            may_be_older && is_under(&mountpoint, filters) == Some(true)
         });
         match (no, is_own) {
-            (Some(no), Some(true)) if pending.clean_start && !is_mixed => {
+            (Some(no), Some(true)) if pending.clean_start => {
                 self.take_over_here(no, now);
                 self.end_with_logs(no, Settled::Discarded, now);
             }
             (_, Some(true)) => self.use_key(&mut pending, older),
-            (None, _) => pending.may_be_older = is_mixed || !pending.clean_start,
+            (None, _) => pending.may_be_older = !pending.clean_start,
             (Some(_), _) => {}
         }
         self.place_within_quota(pending, now);
@@ -150,7 +149,7 @@ impl Shard {
                 false => is_under(mountpoint, entry.subscriptions().keys().map(String::as_str)),
             }
         });
-        if is_own.unwrap_or(self.shared.realms.has_older_nodes()) {
+        if is_own == Some(true) {
             self.use_key(&mut pending, older);
         }
         self.place(PendingConnect { may_be_older: false, ..pending }, now);
@@ -176,7 +175,7 @@ pub(in crate::shard) fn note_realm(
 ) {
     match (realm, &mut session.entry) {
         (Some(_), _) => tenants.insert(session.no, realm, shared, now),
-        (None, Some(entry)) if is_new && shared.realms.marks_sessions() => {
+        (None, Some(entry)) if is_new && shared.realms.has_older_sessions() => {
             entry.mark_without_realm()
         }
         (None, _) => {}

@@ -13,7 +13,6 @@ use super::machine::{MoveEvent, SegmentEvent};
 use super::receipts::{Observed, Receipt, Slot};
 use super::sealed::SealedLogs;
 use super::senders::Senders;
-use crate::record::will_to_record;
 use crate::rules::order::Tails;
 use crate::shard::delivery::sent_commands::SentCommands;
 use crate::shard::session::{Session, cursor_of};
@@ -42,7 +41,7 @@ pub(super) enum Heard {
 
 /// The frame that tells `claim` of a sealed session.
 pub(super) fn encode(session: &mut Session, claim: Claim, shared: &NodeShared, now: Now) -> Bytes {
-    let body = Body::Sealed(Box::new(header_of(session, shared.realms.has_older_nodes())));
+    let body = Body::Sealed(Box::new(header_of(session)));
     let frame =
         HandoverFrame { client: session.client.clone(), fragment: session.claim, claim, body }
             .encode();
@@ -93,8 +92,7 @@ impl Unfinished {
     }
 }
 
-/// Older nodes would lose the id of a Will that has its origin.
-fn header_of(session: &mut Session, has_older_nodes: bool) -> SealedHeader {
+fn header_of(session: &mut Session) -> SealedHeader {
     session.say_all();
     let end = session.outbound.last_order().map(cursor_of).unwrap_or_default();
     SealedHeader {
@@ -103,10 +101,7 @@ fn header_of(session: &mut Session, has_older_nodes: bool) -> SealedHeader {
         entries: session.outbound.len() as u64,
         received: received_of(session),
         settled: if Mutation::DoneMarksStay.is_on() { Vec::new() } else { session.over() },
-        will: session
-            .will
-            .as_deref()
-            .map(|it| if has_older_nodes { will_to_record(it) } else { it.to_record() }),
+        will: session.will.as_deref().map(|will| will.to_record()),
         session_expiry_secs: session.expiry_secs,
         subscriptions: session.encoded_entry(),
         open_fragments: session.moving.listed().map(|(log, _)| *log).collect(),

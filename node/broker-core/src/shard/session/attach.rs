@@ -46,7 +46,7 @@ impl Shard {
         session.will = pending.will.map(|will| {
             let id = self.config.mesh.then(|| self.shared.next_will_id());
             let mut origin = self.authz.origin(self.conns.get(&pending.conn), self.shared.node);
-            if will.retain && self.config.mesh && !self.shared.realms.has_older_nodes() {
+            if will.retain && self.config.mesh {
                 let (topic, client) = (will.topic.as_str(), session.client.author());
                 origin.add_writer(self.shared.writer_for(
                     topic,
