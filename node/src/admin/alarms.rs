@@ -18,6 +18,7 @@ use verge_service::fleet::units::UnitState;
 
 use super::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
 use super::{Admin, Shared};
+use crate::admin::views::time_of;
 
 const FILE: &str = "alarms.json";
 
@@ -173,7 +174,7 @@ impl Admin {
 }
 
 fn latest_first(one: &PastAlarm, other: &PastAlarm) -> Ordering {
-    other.began_at.cmp(&one.began_at)
+    time_of(&other.began_at).cmp(&time_of(&one.began_at))
 }
 
 /// The present alarms and the last 500 that have ended, the latest first

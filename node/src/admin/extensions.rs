@@ -12,9 +12,10 @@ use verge_runtime::clock::rfc3339;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use super::Shared;
+use crate::admin::views::time_of;
 
 /// An entry of `GET /api/v1/delayed`
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct DelayedAnswer {
     /// When it is published.
     due_at: String,
@@ -28,6 +29,18 @@ pub(crate) struct DelayedAnswer {
     retain: bool,
     payload_bytes: usize,
     accepted_at: String,
+}
+
+impl Ord for DelayedAnswer {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        (time_of(&self.due_at), &self.id).cmp(&(time_of(&other.due_at), &other.id))
+    }
+}
+
+impl PartialOrd for DelayedAnswer {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 /// The counts of a registered topic. Arrays are by QoS, and rates per second.

@@ -20,6 +20,7 @@ use verge_service::admin::page::{ApiError, Page, PageQuery};
 use super::settings::{Changed, Outcome, blocking, changed, invalid, removed};
 use super::{Api, Body};
 use crate::admin::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
+use crate::admin::views::time_of;
 use crate::admin::{Admin, Shared};
 use crate::functions::deployment::{Deployment, FUNCTION_PREFIX, with_created_at};
 use crate::functions::trial::{Trial, TrialReport};
@@ -274,8 +275,7 @@ fn set(name: &str, warning: Option<&str>) -> Changed {
 }
 
 fn newest_first(a: &FunctionLine, b: &FunctionLine) -> std::cmp::Ordering {
-    let time = |line: &FunctionLine| humantime::parse_rfc3339(&line.at).ok();
-    time(b).cmp(&time(a))
+    time_of(&b.at).cmp(&time_of(&a.at))
 }
 
 fn view(

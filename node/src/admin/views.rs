@@ -8,6 +8,11 @@ use verge_runtime::clock::rfc3339;
 
 use crate::mesh::view::{MeshView, Position};
 
+/// For sorting. As text, `…:20.9Z` would follow `…:20.95Z`.
+pub(crate) fn time_of(rfc3339: &str) -> Option<std::time::SystemTime> {
+    humantime::parse_rfc3339(rfc3339).ok()
+}
+
 /// `GET /api/v1/node`
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub(crate) struct NodeAnswer {
@@ -176,6 +181,12 @@ pub(crate) struct RetainedAnswer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn times_sort_whatever_their_number_of_digits() {
+        let texts = [0, 900, 950, 955].map(|millis| rfc3339(verge_model::UnixMillis(millis)));
+        assert!(texts.map(|text| time_of(&text).unwrap()).is_sorted_by(|a, b| a < b));
+    }
 
     #[test]
     fn stamps_are_rfc_3339() {

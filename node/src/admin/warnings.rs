@@ -19,6 +19,7 @@ use verge_warnings::WarningView;
 use super::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
 use super::messages::Sender;
 use super::{Admin, Api, Body, Shared};
+use crate::admin::views::time_of;
 
 /// A warning in force.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -116,7 +117,9 @@ async fn list(
     let Page { items: mut all, total, .. } = own(PageQuery { page: 1, limit: PAGE_ENTRIES_MAX });
     let most = others.iter().map(|(_, it)| it.total).fold(total, usize::max);
     all.extend(others.into_iter().flat_map(|(_, it)| it.items));
-    all.sort_by(|a, b| (&a.id, &b.reference_time).cmp(&(&b.id, &a.reference_time)));
+    all.sort_by(|a, b| {
+        (&a.id, time_of(&b.reference_time)).cmp(&(&b.id, time_of(&a.reference_time)))
+    });
     all.dedup_by(|a, b| a.id == b.id);
     Ok(Json(MeshPage {
         total: most.max(all.len()),

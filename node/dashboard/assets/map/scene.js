@@ -73,7 +73,7 @@ export class Scene {
     this.mesh = mesh;
     this.#moveVehicles(now);
     const warnings = mesh.nodes.flatMap((node) => node.status?.hazards ?? []);
-    warnings.sort((a, b) => a.reference_time.localeCompare(b.reference_time));
+    warnings.sort((a, b) => Date.parse(a.reference_time) - Date.parse(b.reference_time));
     this.warnings = new Map(warnings.map((it) => [it.id, it]));
     this.isGeographic ||=
       this.vehicles.size + warnings.length > 0 || mesh.nodes.some((node) => node.position);

@@ -19,6 +19,7 @@ use super::unknown;
 use crate::admin::ledger::mesh::Unanswered;
 use crate::admin::mesh_wide::{MeshPage, WideQuery};
 use crate::admin::settings::blocking;
+use crate::admin::views::time_of;
 use crate::admin::{Admin, Api, Body, Shared};
 use crate::payload::Encoding;
 
@@ -74,7 +75,11 @@ async fn list(
     let name = Arc::clone(&admin.queue(&name)?.name);
     let own = async |page| own_page(&admin, name, page).await;
     Ok(Json(match scope.is_mesh(&caller) {
-        true => admin.merged((&caller, &uri, page), own, |a, b| a.at.cmp(&b.at)).await?,
+        true => {
+            admin
+                .merged((&caller, &uri, page), own, |a, b| time_of(&a.at).cmp(&time_of(&b.at)))
+                .await?
+        }
         false => own(page).await?.into(),
     }))
 }

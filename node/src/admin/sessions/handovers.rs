@@ -7,8 +7,6 @@ use axum::extract::{Query as UrlQuery, State};
 use axum::http::Uri;
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use utoipa::ToSchema;
 use verge_broker_core::shard::api::{Answer, ClientFilter, HandoverView, Query};
 use verge_service::admin::guard::Caller;
@@ -16,6 +14,7 @@ use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use super::clients::NameQuery;
 use crate::admin::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
+use crate::admin::views::time_of;
 use crate::admin::{Admin, Shared};
 use crate::mesh::view::MeshView;
 
@@ -49,7 +48,7 @@ pub(crate) struct HandoverAnswer {
 impl HandoverAnswer {
     /// Its place in a list.
     fn rank(&self) -> impl Ord {
-        (self.ended, Reverse(OffsetDateTime::parse(&self.began_at, &Rfc3339).ok()))
+        (self.ended, Reverse(time_of(&self.began_at)))
     }
 
     fn of(view: HandoverView, mesh: &MeshView) -> Self {
